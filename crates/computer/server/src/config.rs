@@ -67,6 +67,8 @@ pub struct Config {
     pub machines: MachineConfig,
     /// The maximum number of nodes on this host.
     pub max_local_nodes: usize,
+    /// Whether a drill copy starts nodes on this host. Its Pods then act on the outside as the original's do.
+    pub allows_drill_nodes: bool,
     /// The replacement for the VMs on this host, in tests.
     pub providers: Providers,
     /// Container images.

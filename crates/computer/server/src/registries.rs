@@ -1,11 +1,10 @@
 //! Gives the gateway the container registry of each account, and periodically deletes the files of
 //! abandoned pushes and applies the retention rules.
 
-mod references;
-
 use crate::components::Core;
 use async_trait::async_trait;
 use gateway::{Account, ErrorKind, Registries};
+use image_registry::workloads::own_image_name;
 use image_registry::{Reference, Registry};
 use replicas::Shard;
 use runtime::{BoxError, TaskSet};
@@ -14,6 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
 use stored_files::{ClustersDirectory, Inventory};
+use transfers::Transfers;
+use transfers::needed_images::{self, Scope};
 
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(900);
 
@@ -23,22 +24,29 @@ struct AccountRegistries {
     inventory: Inventory,
     objects: apiserver::registry::Registry,
     store: Arc<dyn Store>,
+    transfers: Transfers,
     /// The hosts with which image names refer to an account's registry.
     hosts: Vec<String>,
 }
 
 impl AccountRegistries {
     async fn references(&self, registry: &Registry) -> Result<Vec<Reference>, BoxError> {
-        references::find(&self.objects, &*self.store, registry.account(), &self.hosts).await
+        let clusters = self.objects.account_clusters(registry.account()).await?;
+        let scope = Scope::Account { id: registry.account(), clusters: &clusters };
+        let hosts = self.hosts.clone();
+        let without_host = Arc::new(move |name: &str| Vec::from_iter(own_image_name(name, &hosts)));
+        let users = needed_images::find(&*self.store, scope, without_host).await?;
+        Ok(users.into_iter().filter_map(|(image, user)| Reference::parse(&image, user)).collect())
     }
 
     async fn clean(&self, registry: &Registry) -> Result<(), BoxError> {
-        let clean = |registry: &Registry| registry.clean(jiff::Timestamp::now()).and_then(|()| registry.retention());
-        if registry.with_index(clean).await?.is_some() {
+        registry.with_index(|registry| registry.clean(jiff::Timestamp::now())).await?;
+        if registry.with_index(Registry::has_expiring_images).await? {
+            let _pause = self.transfers.pause_backups().await;
             let in_use = self.references(registry).await?;
             let removed = registry.with_index(move |registry| registry.apply_retention(&in_use)).await?.len();
             if removed > 0 {
-                tracing::info!(account = registry.account(), removed, "applied the retention rule of a registry");
+                tracing::info!(account = registry.account(), removed, "removed unused images from a registry");
             }
         }
         Ok(())
@@ -73,6 +81,7 @@ pub(crate) fn start(core: &Core, hosts: Vec<String>, tasks: &mut TaskSet) -> Arc
         inventory: core.api.inventory.clone(),
         objects: core.api.server.registry(),
         store: core.storage.store.clone(),
+        transfers: core.transfers.clone(),
         hosts,
     });
     // Replicas without volumes need not share the directory, so each of them cleans its own.

@@ -40,7 +40,7 @@ pub(crate) struct Started {
 
 /// Starts a control plane whose configuration is valid. Returns `None` if it is stopped before its store is open.
 pub(crate) async fn start(
-    config: Config,
+    mut config: Config,
     application: applications::Runtime,
     lifecycle: Arc<Lifecycle>,
     scope: Scope,
@@ -60,6 +60,10 @@ pub(crate) async fn start(
     let store = state.store();
     if let Some(certificates) = &config.certificates {
         certificates.check_drill(&*store).await?;
+    }
+    if !config.allows_drill_nodes && transfers::backups::is_drill(&*store).await? {
+        tracing::info!("this server is a drill copy, so it runs no Pods unless --max-local-nodes is given");
+        config.max_local_nodes = 0;
     }
     let mut tasks = TaskSet::new(shutdown);
     server_base::tasks::spawn_load_monitor(&mut tasks);

@@ -307,6 +307,7 @@ impl Core {
         storage.vaults.spawn_controller(&api.client, "gateway", tasks);
         self.transfers.start_backup_schedule(tasks);
         self.transfers.start_cleanup(&self.peers, tasks);
+        self.transfers.start_image_cleanup(tasks);
         self.acme.start_orders(&self.peers, tasks);
         application.finish_startup();
         self.phases.set_started(Phase::Leader, &self.checks, tasks);

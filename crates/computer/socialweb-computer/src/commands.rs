@@ -27,6 +27,7 @@ pub(crate) mod sign_in;
 pub(crate) mod state_holder;
 pub(crate) mod status;
 pub(crate) mod store;
+pub(crate) mod terminal;
 pub(crate) mod trust;
 pub(crate) mod usage;
 pub(crate) mod vm;

@@ -12,7 +12,7 @@ use socialweb::program::LocalServer;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Seek};
 use std::os::fd::AsRawFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const TAG_BYTES: usize = 6;
 const READ_BUFFER_BYTES: usize = 1 << 20;
@@ -36,19 +36,35 @@ impl LocalServer for ThisHost {
         name: &str,
         selected: Option<Architecture>,
     ) -> Result<String> {
-        ensure_owner(state_dir)?;
-        let store = server::images::open_store(state_dir, CacheLimits::default())?;
-        let reference = format!("localhost/{name}:{}", content_tag(&mut archive).context("cannot read the archive")?);
-        if !store.list()?.iter().any(|image| image.name == reference) {
-            let path = format!("/proc/self/fd/{}", archive.as_raw_fd());
-            store.import(Path::new(&path), Some(&reference)).context("cannot import the image")?;
-        }
+        let (store, reference) = prepare_import(state_dir, &mut archive, name)?;
+        let (images, pins) =
+            store.import_temporary(&path_of(&archive), &reference).context("cannot import the image")?;
+        // No object names the image until this process has submitted its release.
+        std::mem::forget(pins);
         if let Some(expected) = selected {
-            let has_image = store.list()?.iter().any(|image| image.name == reference && image.architecture == expected);
+            let has_image = images.iter().any(|image| image.architecture == expected);
             ensure!(has_image, "the archive has no image for {expected}; build it with --platform linux/{expected}");
         }
         Ok(reference)
     }
+
+    fn import_permanent_image(&self, state_dir: &Path, mut archive: File, name: &str) -> Result<String> {
+        let (store, reference) = prepare_import(state_dir, &mut archive, name)?;
+        store.import(&path_of(&archive), Some(&reference)).context("cannot import the image")?;
+        Ok(reference)
+    }
+}
+
+/// Returns the store, and the reference for the image in `archive`.
+fn prepare_import(state_dir: &Path, archive: &mut File, name: &str) -> Result<(images::Store, String)> {
+    ensure_owner(state_dir)?;
+    let store = server::images::open_store(state_dir, CacheLimits::default())?;
+    let reference = format!("localhost/{name}:{}", content_tag(archive).context("cannot read the archive")?);
+    Ok((store, reference))
+}
+
+fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 fn content_tag(archive: &mut File) -> std::io::Result<String> {

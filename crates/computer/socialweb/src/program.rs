@@ -17,7 +17,8 @@ pub trait LocalServer: Sync {
     /// Describes the process that holds the state directory, with advice for the case that it does not respond.
     fn state_holder(&self, paths: &Paths) -> Option<String>;
 
-    /// Imports an archive with a tag that follows from its content, and returns the image's reference.
+    /// Imports an archive with a tag that follows from its content, and returns the image's reference. The server
+    /// removes the image once this process has ended and no workload or release names it.
     fn import_image(
         &self,
         state_dir: &Path,
@@ -25,6 +26,9 @@ pub trait LocalServer: Sync {
         name: &str,
         selected: Option<Architecture>,
     ) -> Result<String>;
+
+    /// Like [`Self::import_image`], for an image that stays until the operator removes it.
+    fn import_permanent_image(&self, state_dir: &Path, archive: File, name: &str) -> Result<String>;
 }
 
 static LOCAL_SERVER: OnceLock<&dyn LocalServer> = OnceLock::new();

@@ -104,6 +104,7 @@ impl Transfers {
         // The thread completes or discards the copy even if the client disconnects.
         let thread = runtime::spawn_blocking(move || {
             let runtime = Handle::current();
+            let _running = runtime.block_on(this.operations.begin("import", &destination));
             let mut reader = Reader::open(input).map_err(api_error)?;
             reader.header().require(Kind::Cluster).map_err(api_error)?;
             let manifest = match reader.next_record().map_err(api_error)? {

@@ -8,6 +8,7 @@ mod continuous;
 mod current_state;
 mod findings;
 pub(crate) mod health;
+mod recovery;
 mod schedule;
 mod status;
 mod succession;
@@ -15,6 +16,7 @@ mod succession;
 pub use continuous::LastMomentSaver;
 pub(crate) use continuous::{DeletionSaver, Report};
 pub use findings::of_stopped_server as check_offline;
+pub use recovery::{RecoverySecret, record_recovery_secret};
 pub use status::{is_drill, mark_as_drill};
 pub use succession::{ReplacementGuard, record_predecessor};
 
@@ -30,6 +32,7 @@ use continuous::Continuous;
 use health::{Observer, Reader};
 use jiff::Timestamp;
 use metrics::Metrics;
+use recovery::{KeyCopies, Step};
 use runtime::{Shutdown, TaskSet};
 use serde_json::{Value, json};
 use server_base::encryption;
@@ -41,7 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Entry, KeyRange, RangeOptions, Store};
 use succession::Succession;
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, MutexGuard, Notify};
 
 /// The limit of the damaged files and of the omissions that a response names for one backup.
 const MAX_LISTED_FILES: usize = 200;
@@ -85,6 +88,7 @@ pub(crate) struct Target {
     state_dir: PathBuf,
     key_file: PathBuf,
     active_key_id: String,
+    key_copies: KeyCopies,
 }
 
 /// Opens the configured repository, without a request to it.
@@ -94,6 +98,7 @@ pub(crate) async fn open(config: &Settings<'_>, store: &dyn Store, shutdown: Shu
     let key_file = encryption::settings(&state_dir, config.key_file).key_file;
     let keys = encryption::read_keys(&key_file).context("cannot read the key that encrypts the backups")?;
     let active_key_id = keys.last().map(vault::Key::id).unwrap_or_default();
+    let key_copies = KeyCopies::read(&key_file).context("cannot read the key that encrypts the backups")?;
     let scratch = Disk { state_dir: state_dir.clone(), min_free_bytes: config.volumes.min_free_bytes, shutdown };
     let continuous_repository = Repository::open(&backups.location, keys.clone(), scratch.clone())?;
     let continuous_repository = continuous_repository.with_cluster_decoder(describe_cluster);
@@ -109,6 +114,7 @@ pub(crate) async fn open(config: &Settings<'_>, store: &dyn Store, shutdown: Shu
         state_dir,
         key_file,
         active_key_id,
+        key_copies,
     }))
 }
 
@@ -148,12 +154,15 @@ impl Backups {
         })
     }
 
-    /// Adds the check `backups` to `doctor`.
+    /// Adds the checks `backups` and `recovery-key` to `doctor`.
     pub(crate) fn register_check(self: &Arc<Self>, checks: &Checks) {
         let backups = self.clone();
         checks.register(findings::CHECK, move || {
             let backups = backups.clone();
             async move { findings::of_running_server(&backups).await }
+        });
+        checks.register_with(recovery::CHECK, self.clone(), |backups| async move {
+            Box::pin(backups.check_recovery_secret()).await
         });
     }
 
@@ -177,6 +186,10 @@ impl Backups {
         });
         let backups = self.clone();
         server_base::tasks::spawn_until_shutdown(tasks, "backups", move || schedule::run(backups.clone()));
+    }
+
+    pub(crate) async fn pause(&self) -> MutexGuard<'_, ()> {
+        self.operation_lock.lock().await
     }
 
     pub(crate) fn replacement_guard(&self) -> ReplacementGuard {
@@ -259,6 +272,7 @@ impl Backups {
         self.require_used_repository().await?;
         self.succession.refresh().await.map_err(repository_error)?;
         self.succession.require_current().await.map_err(repository_error)?;
+        Box::pin(self.store_key_copies()).await;
         work.await
     }
 
@@ -280,6 +294,7 @@ impl Backups {
         let mut status = self.status().await?;
         let (server, uploaded_before) = (status.server.clone(), repository.uploaded_bytes());
         let boot_time = BootTime::read();
+        self.target.key_copies.doubt();
         let mut earlier_backups = Vec::new();
         let create = async {
             // The status has no record of temporary backups. A manifest that cannot be read must not prevent this one.
@@ -387,7 +402,8 @@ impl Backups {
     }
 
     async fn respond(&self, request: Request) -> Result<Value> {
-        let _lock = if matches!(request, Request::List { .. }) { None } else { Some(self.operation_lock.lock().await) };
+        let needs_lock = !matches!(request, Request::List { .. } | Request::Secret { .. });
+        let _lock = if needs_lock { Some(self.operation_lock.lock().await) } else { None };
         let repository = self.target.repository.to_string();
         Ok(match request {
             Request::List { lists_moments } => {
@@ -428,6 +444,10 @@ impl Backups {
                 let deleted = self.prune_now().await?;
                 json!({"repository": repository, "deleted": deleted})
             }
+            Request::Secret { step, recipient } => {
+                Box::pin(self.change_recovery_secret(step, &recipient)).await?;
+                json!({"repository": repository})
+            }
             Request::Delete { id, is_forced } => {
                 self.delete(&id, is_forced).await.map(|()| json!({"repository": repository}))?
             }
@@ -441,6 +461,7 @@ enum Request {
     Verify,
     Promote,
     Prune,
+    Secret { step: Step, recipient: String },
     Delete { id: String, is_forced: bool },
 }
 
@@ -453,8 +474,10 @@ enum Request {
 /// | `POST backups/verify` | `repository` and `verification` |
 /// | `POST backups/promote` | `repository`, `server` and `replaced` |
 /// | `POST backups/prune` | `repository` and `deleted` |
+/// | `POST backups/secret/create?recipient=KEY`, `POST backups/secret/confirm?recipient=KEY` | `repository` |
 /// | `POST backups/delete?id=ID[&force=true]` | `repository` |
 pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> Result<Value, ApiError> {
+    let secret = |step| Request::Secret { step, recipient: info.query("recipient").unwrap_or_default().to_owned() };
     let request = match (info.verb.as_str(), info.path.as_str()) {
         ("get", "/transfers/backups") => Request::List { lists_moments: info.query("moments") == Some("true") },
         ("post", "/transfers/backups") => {
@@ -463,6 +486,8 @@ pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> 
         ("post", "/transfers/backups/verify") => Request::Verify,
         ("post", "/transfers/backups/promote") => Request::Promote,
         ("post", "/transfers/backups/prune") => Request::Prune,
+        ("post", "/transfers/backups/secret/create") => secret(Step::Create),
+        ("post", "/transfers/backups/secret/confirm") => secret(Step::Confirm),
         ("post", "/transfers/backups/delete") => Request::Delete {
             id: info.query("id").unwrap_or_default().to_owned(),
             is_forced: info.query("force") == Some("true"),

@@ -15,13 +15,16 @@ mod admission;
 mod archives;
 mod attachments;
 pub mod backups;
+mod interruptions;
 mod missing_files;
+pub mod needed_images;
 mod omissions;
 mod operator;
 mod replicas;
 mod restore;
 mod secrets;
 mod staging;
+mod unused_images;
 mod volume_copier;
 
 pub use attachments::NodeDisks;
@@ -102,6 +105,7 @@ pub struct Transfers {
     restores: Arc<restore::Restores>,
     staging: staging::Staging,
     admission: admission::Admission,
+    operations: interruptions::Operations,
 }
 
 /// The part of the server's configuration that concerns copies.
@@ -141,6 +145,8 @@ pub async fn start(config: &Settings<'_>, sources: Sources<'_>, tasks: &mut Task
     let backup_target = backups::open(config, &*storage.store, shutdown.clone()).await?;
     let has_replicas = peers.ownership.replica().is_some();
     let restores = restore::Restores::new(shutdown.clone());
+    let client = server_base::api_profile::root_client(server);
+    let operations = interruptions::Operations::new(config.state_dir, client, shutdown.clone());
     let disk = Disk { state_dir: config.state_dir.to_owned(), min_free_bytes: config.volumes.min_free_bytes, shutdown };
     let mut volumes = Volumes::new(disk.clone(), node_disks.clone()).with_inventory(inventory.clone());
     if has_replicas {
@@ -164,12 +170,15 @@ pub async fn start(config: &Settings<'_>, sources: Sources<'_>, tasks: &mut Task
         restores,
         staging: Default::default(),
         admission: Default::default(),
+        operations,
     };
     if has_replicas {
         replicas::serve(&transfers, node_disks, peers, tasks);
     } else {
         transfers.discard_abandoned(peers).await;
     }
+    Box::pin(transfers.find_interruptions()).await;
+    transfers.operations.register_check(checks);
     server.serve_transfers(Arc::new(transfers.clone()));
     missing_files::register_check(&transfers.inventory, checks);
     if let Some(backups) = &transfers.backups {
@@ -221,6 +230,7 @@ impl Transfers {
         // A separate task completes or discards the copy even if the client disconnects.
         let task = runtime::spawn(async move {
             let _permits = permits;
+            let _running = this.operations.begin("fork", &destination).await;
             let revision = this.content_revision(&source).await?;
             let content = this.registry.read_cluster(&source).await?;
             let mut cluster = this.new_cluster(&destination, spec, content.base_uid()).await?;

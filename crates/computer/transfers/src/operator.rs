@@ -9,6 +9,7 @@
 //! | `GET omissions` | `id` | | `{"omissions": [...]}`, the files that this backup lacks |
 //! | `GET cluster-backups` | `cluster`, `at`, and `workspace` or `all` | | `{"backups": [...]}` |
 //! | `POST restore` | `source`, `sourceWorkspace`, `backup`, `workspace`, `name`, `stopped`, `defaultSettings`, `allowMissingVolumes`, `inPlace` | | `{"cluster": ..., "undoBackup": ...}` |
+//! | `GET needed-images` | | | A user of each imported image that is needed, by its name or ID |
 //! | `missing-files`, `missing-files/...` | | | See [`crate::missing_files::serve`] |
 //! | `backups`, `backups/...` | | | See [`crate::backups::serve`] |
 //!
@@ -102,6 +103,9 @@ impl ConnectHandler for Transfers {
                 Some(omissions) => json_response(&json!({"omissions": omissions})),
                 None => Err(ApiError::bad_request("the server no longer knows this backup")),
             },
+            ("get", "/transfers/needed-images") => {
+                json_response(&json!(self.needed_imported_images().await.map_err(ApiError::internal)?))
+            }
             (_, path) if path.starts_with("/transfers/backups") => {
                 json_response(&crate::backups::serve(self.backups.clone(), info).await?)
             }

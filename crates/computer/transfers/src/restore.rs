@@ -177,6 +177,7 @@ impl Transfers {
         // The thread completes or discards the copy even if the client disconnects.
         let thread = runtime::spawn_blocking(move || {
             let _permits = permits;
+            let _running = Handle::current().block_on(this.operations.begin("restore", &destination));
             let cluster = this.copy_from(&repository, &source, &destination, restore)?;
             let target = cluster.status.logical_cluster.as_deref();
             tracing::info!(backup = source.backup, source = source.logical_cluster, target, "restored a cluster");
@@ -244,7 +245,8 @@ impl Transfers {
         let images = SavedImages {
             backup: source.backup.clone(),
             source: source.logical_cluster.clone(),
-            references: images::references(&content, &registry_hosts)?,
+            names: images::names(&content)?,
+            registry_hosts,
             requester,
             is_optional: restore.request.allow_missing_volumes,
         };

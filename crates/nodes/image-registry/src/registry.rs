@@ -146,14 +146,22 @@ impl Registry {
         Ok(retention::select(rule, &index, self.describe(index.images()), in_use, Timestamp::now()))
     }
 
-    /// Applies the stored rule, and returns the images that it has removed. `in_use` must be complete.
+    /// Whether [`Self::apply_retention`] may remove an image.
+    pub fn has_expiring_images(&self) -> Result<bool> {
+        let index = self.read_index()?;
+        Ok(index.retention.is_some() || !retention::select_deployed(&index, &[], Timestamp::now()).is_empty())
+    }
+
+    /// Applies the stored rule, and returns the images that it has removed. Without a rule, it removes the unused images
+    /// that `deploy` has pushed. `in_use` must be complete.
     pub fn apply_retention(&self, in_use: &[Reference]) -> Result<Vec<Image>> {
         let mut removed = Vec::new();
         self.shrink(|index| {
-            if let Some(rule) = index.retention {
-                removed = retention::select(rule, index, self.describe(index.images()), in_use, Timestamp::now());
-                index.remove_images(&removed);
-            }
+            removed = match index.retention {
+                Some(rule) => retention::select(rule, index, self.describe(index.images()), in_use, Timestamp::now()),
+                None => retention::select_deployed(index, in_use, Timestamp::now()),
+            };
+            index.remove_images(&removed);
             Ok(())
         })?;
         Ok(removed)

@@ -8,6 +8,9 @@ use oci::Digest;
 use crate::index::Index;
 use crate::{Image, Repository, Retention, Selector};
 
+/// The time that `deploy` may take between the push of an image and the release that names it.
+const DEPLOYMENT_MIN_AGE_SECONDS: i64 = 3600;
+
 /// The name of an image in one of the account's objects.
 #[derive(Clone, Debug)]
 pub struct Reference {
@@ -45,8 +48,7 @@ pub(crate) fn select(
     in_use: &[Reference],
     now: Timestamp,
 ) -> Vec<Image> {
-    let used: BTreeSet<_> =
-        in_use.iter().filter_map(|reference| Some((reference.repository.clone(), reference.resolve(index)?))).collect();
+    let used = resolve_all(index, in_use);
     // Attachments come last, and the oldest of them first, so that each follows its subject.
     let (mut attachments, others): (Vec<_>, Vec<_>) = images.into_iter().partition(|image| image.subject.is_some());
     attachments.reverse();
@@ -74,6 +76,22 @@ pub(crate) fn select(
         }
     }
     removed
+}
+
+/// Selects the images that `deploy` has pushed, that have no other tag, and that nothing uses.
+pub(crate) fn select_deployed(index: &Index, in_use: &[Reference], now: Timestamp) -> Vec<Image> {
+    let used = resolve_all(index, in_use);
+    let mut images = index.images();
+    images.retain(|image| {
+        let is_deployed = image.tags == [registry_protocol::deployment_tag(&image.digest)];
+        let is_young = now.duration_since(image.last_push()).as_secs() < DEPLOYMENT_MIN_AGE_SECONDS;
+        is_deployed && !is_young && !used.contains(&(image.repository.clone(), image.digest.clone()))
+    });
+    images
+}
+
+fn resolve_all(index: &Index, references: &[Reference]) -> BTreeSet<(Repository, Digest)> {
+    references.iter().filter_map(|reference| Some((reference.repository.clone(), reference.resolve(index)?))).collect()
 }
 
 #[cfg(test)]
@@ -117,6 +135,29 @@ mod tests {
             remaining.remove_images(&removed);
             assert_eq!(remaining.images().len(), images.len() - removed.len());
         }
+    }
+
+    #[test]
+    fn only_the_unused_old_images_of_deploy_go_without_a_rule() {
+        let mut index = Index::default();
+        let deployed = |name| (name, registry_protocol::deployment_tag(&digest(name)));
+        let pushes = [
+            (0, deployed("unused")),
+            (0, deployed("used")),
+            (0, deployed("tagged")),
+            (0, ("tagged", "1.0".to_owned())),
+            (0, ("pushed", "deploy-0123456789ab".to_owned())),
+            (0, deployed("repeated")),
+            (3000, deployed("repeated")),
+        ];
+        for (second, (name, tag)) in pushes {
+            let manifest = Manifest { digest: digest(name), size: 1, media_type: "", blobs: vec![], children: vec![] };
+            let time = Timestamp::from_second(second).unwrap();
+            index.add_manifest(&"web".parse().unwrap(), &Selector::Tag(tag), &manifest, time).unwrap();
+        }
+        let in_use = [Reference::parse(&format!("web@{}", digest("used")), String::new()).unwrap()];
+        let removed = select_deployed(&index, &in_use, Timestamp::from_second(4000).unwrap());
+        assert_eq!(Vec::from_iter(removed.into_iter().map(|image| image.digest)), [digest("unused")]);
     }
 
     #[test]

@@ -20,15 +20,15 @@ const POD_SPECS: [&str; 4] =
     ["/spec", "/spec/template/spec", "/spec/jobTemplate/spec/template/spec", "/data/spec/template/spec"];
 const MAX_NAME_BYTES: usize = 512;
 
-/// Returns the names of an object's images that start with one of `hosts`, without that host.
-pub fn image_names(object: &Value, hosts: &[String]) -> Vec<String> {
+/// Returns the names of an object's images.
+pub fn all_image_names(object: &Value) -> Vec<String> {
     let mut images = Vec::new();
     for spec in POD_SPECS.iter().filter_map(|pointer| object.pointer(pointer)) {
         let items = |field: &'static str| spec[field].as_array().into_iter().flatten();
         let containers = ["containers", "initContainers", "ephemeralContainers"].into_iter().flat_map(items);
         let volumes = items("volumes").map(|volume| &volume["image"]["reference"]);
         let references = containers.map(|container| &container["image"]).chain(volumes).filter_map(Value::as_str);
-        images.extend(references.filter_map(|reference| own_image_name(reference, hosts)));
+        images.extend(references.map(str::to_owned));
     }
     images
 }

@@ -25,4 +25,4 @@ pub use pod_images::PodImages;
 pub use rootfs::flatten_layers;
 pub use service::ImageService;
 pub use service::keeper::OtherHosts;
-pub use store::{Listed, Source, Store};
+pub use store::{Listed, Pins, Recovery, Source, Store, Unpinned, lookup_keys};

@@ -19,10 +19,13 @@ use serde::Serialize;
 
 use crate::CacheLimits;
 use cache::Cache;
-use imported::Imported;
+pub use imported::temporary::{Pins, Recovery, Unpinned};
+use imported::{Imported, Lifetime};
 
 /// The store is in the subdirectory `v<FORMAT>`.
 const FORMAT_VERSION: u32 = 1;
+/// The version of the parser of image configurations. Version 0 missed a `user` in lower case.
+const PARSER_VERSION: u32 = 1;
 const READ_CONTEXT: &str = "read the image store";
 
 /// Imported and pulled images. Every method blocks.
@@ -60,6 +63,23 @@ pub struct Listed {
     pub source: Source,
     /// Whether it is attached to a node.
     pub in_use: bool,
+}
+
+impl Listed {
+    /// The keys under which [`lookup_keys`] finds this image.
+    pub fn lookup_keys(&self) -> Vec<String> {
+        [self.name.clone(), self.id.to_string()].into_iter().chain(self.repo_digest.clone()).collect()
+    }
+}
+
+/// Returns the full names, the `name@digest` or the ID by which the image in a Pod's spec can select an imported one.
+pub fn lookup_keys(reference: &str) -> Vec<String> {
+    let reference = reference.trim();
+    let mut keys = Vec::from_iter(full_name(reference));
+    if let Some((tagged, _)) = reference.split_once('@') {
+        keys.extend(full_name(tagged));
+    }
+    keys
 }
 
 /// An image whose file system cannot be removed while this value exists.
@@ -115,7 +135,7 @@ impl Store {
     /// the names of an archive's only image. An archive that is unchanged since its last import is not read.
     pub fn import(&self, archive: &Path, name: Option<&str>) -> Result<Vec<Listed>, Error> {
         let name = name.map(|name| Reference::parse(name, DEFAULT_REGISTRY)).transpose()?;
-        Ok(self.list_imported(self.imported.import(archive, name.as_ref())?))
+        Ok(self.list_imported(self.imported.import(archive, name.as_ref(), Lifetime::Permanent)?.0))
     }
 
     /// Lists all images by name.
@@ -140,9 +160,7 @@ impl Store {
     /// attached keep it.
     pub fn remove(&self, reference: &str) -> Result<(), Error> {
         let name = full_name(reference)?;
-        let matches_id = |image: &Image| {
-            has_id_or_digest(&name, image) || (reference.len() >= 12 && image.id.hex().starts_with(reference))
-        };
+        let matches_id = |image: &Image| is_selected_by_id(reference, &name, image);
         // The cache is first, because removing from it needs no free space.
         let removed_pulled = self
             .cache
@@ -153,14 +171,28 @@ impl Store {
         if removed_pulled || removed_imported { Ok(()) } else { Err(Error::NotFound { reference: name }) }
     }
 
-    fn list_imported(&self, images: imported::Images) -> Vec<Listed> {
-        let path = |image: &Image| self.imported.rootfs_path(&image.rootfs);
-        let entry = |(key, image): (&String, &Image)| {
-            let (name, architecture) = parse_platform_key(key);
-            listing_entry(name.to_owned(), architecture, image, Source::Imported, &path(image))
-        };
-        images.iter().map(entry).collect()
+    /// Lists the imported images that [`Self::remove`] would remove.
+    pub fn imported_matching(&self, reference: &str) -> Result<Vec<Listed>, Error> {
+        let name = full_name(reference)?;
+        let mut images = self.imported.images()?;
+        images.retain(|key, image| parse_platform_key(key).0 == name || is_selected_by_id(reference, &name, image));
+        Ok(self.list_imported(images))
     }
+
+    fn list_imported(&self, images: imported::Images) -> Vec<Listed> {
+        images.iter().map(|(key, image)| self.imported_entry(key, image)).collect()
+    }
+
+    fn imported_entry(&self, key: &str, image: &Image) -> Listed {
+        let (name, architecture) = parse_platform_key(key);
+        let path = self.imported.rootfs_path(&image.rootfs);
+        listing_entry(name.to_owned(), architecture, image, Source::Imported, &path)
+    }
+}
+
+/// `name` is the [`full_name`] of `reference`.
+fn is_selected_by_id(reference: &str, name: &str, image: &Image) -> bool {
+    has_id_or_digest(name, image) || (reference.len() >= 12 && image.id.hex().starts_with(reference))
 }
 
 fn listing_entry(name: String, architecture: Architecture, image: &Image, source: Source, rootfs: &Path) -> Listed {

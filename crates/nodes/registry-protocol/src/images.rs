@@ -56,6 +56,11 @@ impl Image {
     }
 }
 
+/// Returns the tag with which `deploy` pushes the manifest `digest`.
+pub fn deployment_tag(digest: &Digest) -> String {
+    format!("deploy-{:.12}", digest.hex())
+}
+
 /// The content of an entry of the registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -6,5 +6,5 @@ mod images;
 mod names;
 
 pub use error::{Error, ErrorKind, Result};
-pub use images::{Image, ImageKind, Retention};
+pub use images::{Image, ImageKind, Retention, deployment_tag};
 pub use names::{Repository, Selector, parse_digest, parse_name};

@@ -4,6 +4,11 @@ use api::Cluster;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+/// The annotation of a Cluster with the start time of a restore in place that ended before it replaced anything.
+pub const INTERRUPTED_RESTORE_ANNOTATION: &str = "socialweb.computer/interrupted-restore";
+/// The time for which an interrupted operation is reported.
+pub const INTERRUPTION_LIFETIME: jiff::SignedDuration = jiff::SignedDuration::from_hours(7 * 24);
+
 /// The copy of one cluster in a backup of the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

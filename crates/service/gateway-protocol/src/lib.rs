@@ -9,6 +9,6 @@ pub mod tokens;
 pub mod version;
 pub mod wire_messages;
 
-pub use backups::{BackupGap, ClusterBackup, RestoredCluster};
+pub use backups::{BackupGap, ClusterBackup, INTERRUPTED_RESTORE_ANNOTATION, INTERRUPTION_LIFETIME, RestoredCluster};
 pub use registry::registry_hosts;
 pub use tokens::{select_account, selected_account, token_account};

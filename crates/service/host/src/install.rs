@@ -10,7 +10,7 @@ use crate::layout::{PROGRAM, ServiceLayout};
 use crate::manager::{ManagerKind, Phase};
 use crate::releases::{self, Release};
 use crate::service_id::ServerKind;
-use crate::{apparmor, config, conflicts, files, upgrade, vm_resources};
+use crate::{access, apparmor, config, conflicts, files, upgrade, vm_resources};
 use runtime::IoContext;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -50,6 +50,10 @@ pub struct Options {
     pub cache_dir: Option<PathBuf>,
     /// How long the server may take to become ready.
     pub timeout: Duration,
+    /// A file that the server must read. Beside the configuration file, it is shared with the service's account.
+    pub secret_file: Option<PathBuf>,
+    /// A directory to which the server must write. If it is missing, it is created for the service's account.
+    pub data_directory: Option<PathBuf>,
 }
 
 impl ServiceLayout {
@@ -79,8 +83,15 @@ impl ServiceLayout {
             account::create(&settings.user, &settings.state_dir, self.id.kind())?;
         }
         let account = Account::get(&settings.user)?;
+        access::take_restored_state(&settings.state_dir, account)?;
         create_owned_directory(&settings.state_dir, account, &settings.user)?;
         create_owned_directory(&settings.cache_dir, account, &settings.user)?;
+        if let Some(file) = &options.secret_file {
+            access::share_secret_file(self, file, account)?;
+        }
+        if let Some(directory) = &options.data_directory {
+            access::create_data_directory(directory, account)?;
+        }
 
         let (digest, previous) = match existing {
             Some(mut existing) => {
@@ -235,7 +246,7 @@ fn choose_settings(layout: &ServiceLayout, options: &Options, installed: Option<
     Ok(settings)
 }
 
-/// Creates a private directory for the account. An existing directory is never given to another owner.
+/// Creates a private directory for the account. It gives no existing directory to another owner.
 fn create_owned_directory(path: &Path, account: Account, user: &str) -> Result<()> {
     if files::create_directory(path, 0o700)? && rustix::process::geteuid().is_root() {
         std::os::unix::fs::chown(path, Some(account.uid), Some(account.gid)).path_context("set the owner of", path)?;

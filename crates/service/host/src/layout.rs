@@ -79,7 +79,8 @@ impl ServiceLayout {
         self.program_dir().join("current")
     }
 
-    pub(crate) fn default_state_dir(&self) -> PathBuf {
+    /// The state directory of a service that is installed without `--state`.
+    pub fn default_state_dir(&self) -> PathBuf {
         self.below("var/lib")
     }
 

@@ -13,6 +13,7 @@
 //! | [`process`], [`mirror`] | Describe the long-lived processes as HostProcess objects, and publish them in the API |
 //! | [`audit`] | Compare the files and the running processes with what was installed |
 
+mod access;
 mod account;
 mod apparmor;
 pub mod audit;
@@ -34,6 +35,7 @@ pub mod uninstall;
 pub mod upgrade;
 pub mod vm_resources;
 
+pub use access::is_restored;
 pub use error::Error;
 pub use installation::Installation;
 pub use layout::ServiceLayout;

@@ -9,6 +9,7 @@
 //! damaged/PACK              Makes the next backup upload the chunks of this pack again
 //! locks/OPERATION.RANDOM    Keeps the deletion of packs apart from running backups
 //! probes/CHECKSUM           An upload with a wrong checksum. It is deleted at once, if the bucket accepts it
+//! recovery/                 The server's keys, encrypted for a recovery secret. The module `recovery` describes them
 //! servers/                  Which server has replaced which. The module `lineage` describes them
 //! moments/, changes/        The objects of a continuous backup. The module `timeline` describes them
 //! ```
@@ -38,6 +39,7 @@ mod pack;
 mod plan;
 mod prune;
 mod read;
+mod recovery;
 mod retention;
 #[cfg(test)]
 mod tests;

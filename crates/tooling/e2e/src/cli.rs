@@ -89,6 +89,11 @@ impl Cli {
         program::run(command, b"", COMMAND_TIMEOUT)
     }
 
+    /// Like [`Self::run_command`], with `input` on standard input.
+    pub fn run_command_with_input(command: &mut Command, input: &[u8]) -> Result<CommandOutput> {
+        program::run(command, input, COMMAND_TIMEOUT)
+    }
+
     /// Like [`Self::run_command`], for a command that needs a longer timeout.
     pub fn run_command_within(command: &mut Command, timeout: Duration) -> Result<CommandOutput> {
         program::run(command, b"", timeout)

@@ -4,6 +4,7 @@ use crate::{CommandOutput, Tools, WAIT_TIMEOUT, program, until};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::fs::{self, File};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -17,6 +18,7 @@ const COMPONENTS: [&str; 4] = ["s3", "master", "volume", "filer"];
 /// the server.
 #[derive(Debug)]
 pub struct S3Server {
+    ip: Ipv4Addr,
     /// The HTTP port and the gRPC port of each of [`COMPONENTS`].
     ports: Vec<[u16; 2]>,
     process: Option<ProcessGuard>,
@@ -35,6 +37,11 @@ impl S3Server {
 
     /// Starts the server and creates the bucket.
     pub fn start() -> Result<Self> {
+        Self::start_on(Ipv4Addr::LOCALHOST)
+    }
+
+    /// Like [`Self::start`], with the S3 API on another address of this network namespace.
+    pub fn start_on(ip: Ipv4Addr) -> Result<Self> {
         let directory = test_support::tempdir();
         let config = json!({"identities": [{
             "name": "test",
@@ -44,14 +51,14 @@ impl S3Server {
         fs::write(directory.path().join("s3.json"), config.to_string())?;
         let mut ports = vec![[0; 2]; COMPONENTS.len()];
         ports.as_flattened_mut().fill_with(|| test_support::reserve_ports(1));
-        let mut server = Self { ports, process: None, directory };
+        let mut server = Self { ip, ports, process: None, directory };
         server.restart()?;
         Ok(server)
     }
 
     /// The endpoint's URL, without a trailing slash.
     pub fn endpoint(&self) -> String {
-        format!("http://127.0.0.1:{}", self.ports[0][0])
+        format!("http://{}:{}", self.ip, self.ports[0][0])
     }
 
     /// The standard environment variables that configure a client for this server.
@@ -81,6 +88,7 @@ impl S3Server {
         command.args(["-master.telemetry=false", "-master.peers=none", "-master.volumeSizeLimitMB=1024"]);
         command.args(["-volume.max=100", "-volume.minFreeSpace=0", "-filer.localSocket=filer.sock"]);
         command.args(["-s3", "-s3.config=s3.json", "-s3.iam=false", "-s3.port.iceberg=0", "-s3.localSocket=s3.sock"]);
+        command.arg(format!("-s3.ip.bind={}", self.ip));
         for (component, [http_port, grpc_port]) in COMPONENTS.iter().zip(&self.ports) {
             command.args([format!("-{component}.port={http_port}"), format!("-{component}.port.grpc={grpc_port}")]);
         }

@@ -173,6 +173,26 @@ impl ServiceHost {
         })
     }
 
+    /// Kills all processes of the gateway with SIGKILL, and deletes all files of this host.
+    pub fn lose(&self) -> Result<()> {
+        let mut processes = Vec::new();
+        // The supervisor would restart the server, and the server its VMs.
+        for type_ in ["Supervisor", "Server", "VM", "Network"] {
+            for object in self.processes("gateway", type_)? {
+                let Ok(pid) = serde_json::from_value(object["status"]["pid"].clone()) else { continue };
+                let Some(start_ticks) = start_ticks(pid)? else { continue };
+                processes.extend(Process::open(ProcessId { pid, start_ticks })?);
+            }
+        }
+        for process in processes {
+            if !process.wait_ended(Duration::ZERO)? {
+                process.kill()?;
+            }
+            ensure!(process.wait_ended(WAIT_TIMEOUT)?, "a process has survived");
+        }
+        Ok(fs::remove_dir_all(&self.root)?)
+    }
+
     /// Returns a copy of the program that has another digest.
     pub fn next_release(&self) -> Result<Candidate> {
         let path = self.directory.path().join("next");

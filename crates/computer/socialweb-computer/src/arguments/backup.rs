@@ -105,7 +105,7 @@ pub(crate) struct RepositoryFlags {
     from: Option<String>,
     #[command(flatten)]
     s3: S3Flags,
-    /// A copy of the original server's key file. The backup does not contain it
+    /// The original server's key file [default: with --from, read the recovery secret from standard input]
     #[arg(long, value_name = "FILE", env = "SOCIALWEB_ENCRYPTION_KEY_FILE", help_heading = "Backups")]
     pub(crate) encryption_key_file: Option<PathBuf>,
 }
@@ -147,6 +147,9 @@ pub(crate) enum BackupCommand {
     },
     /// Download and authenticate the whole repository, and name the damaged backups and files
     Verify(RepositoryFlags),
+    /// Create or confirm the recovery secret, with which the repository restores this server on another host
+    #[command(subcommand)]
+    Secret(SecretCommand),
     /// Show how much of the repository each account uses
     Usage,
     /// Use this server again after a restored one has replaced it. The other one then stops its backups and its renting
@@ -161,6 +164,14 @@ pub(crate) enum BackupCommand {
         #[arg(long, help_heading = "Backups")]
         force: bool,
     },
+}
+
+#[derive(Subcommand, Clone, Copy, Debug)]
+pub(crate) enum SecretCommand {
+    /// Print a new recovery secret, once. The earlier one works until the new one is confirmed
+    Create,
+    /// Read the recovery secret from standard input, to show that you have it off this host
+    Confirm,
 }
 
 #[derive(Args, Debug)]
@@ -185,6 +196,9 @@ pub(crate) struct RestoreOptions {
     /// certificates. The copy takes no scheduled backups
     #[arg(long, conflicts_with = "verify_only", help_heading = "Restore")]
     pub(crate) drill: bool,
+    /// Restore a server that takes the place of the original, which is lost or stopped for good
+    #[arg(long, conflicts_with_all = ["verify_only", "drill"], help_heading = "Restore")]
+    pub(crate) replace: bool,
     #[command(flatten)]
     pub(crate) repository: RepositoryFlags,
 }

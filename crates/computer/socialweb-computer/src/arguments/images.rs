@@ -31,6 +31,9 @@ pub(crate) enum ImageCommand {
         /// Names or IDs
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
+        /// Also remove an imported image that a workload or one of its earlier releases needs
+        #[arg(long, help_heading = "Image")]
+        force: bool,
     },
 }
 

@@ -33,8 +33,9 @@ pub(crate) struct RentingFlags {
     #[arg(long, value_name = "PROVIDER", default_value = "local")]
     pub(crate) default_node_provider: NodeSource,
     /// Maximum number of nodes on this host. Above it, local-first clusters rent their nodes. 0 disables local VMs
-    #[arg(long, value_name = "N", default_value_t = 64)]
-    pub(crate) max_local_nodes: usize,
+    /// [default: 64, and 0 in a drill copy]
+    #[arg(long, value_name = "N")]
+    pub(crate) max_local_nodes: Option<usize>,
     /// How long to wait for bids. The first allowed free bid wins immediately
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_timeout)]
     pub(crate) market_bid_window: u32,

@@ -22,6 +22,7 @@ const COMMON_FLAGS: &[&str] = &[
     "allow-account",
     "allow-vouched-by",
     "allow-anyone",
+    "backup-to",
 ];
 const NAME_HELP: &str =
     "For a bidder, its name among the host's bidders. For a gateway, a further name in its API's certificate";

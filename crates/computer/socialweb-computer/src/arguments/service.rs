@@ -83,6 +83,9 @@ pub(crate) struct InstallOptions {
     /// Ask for a bidder's missing settings, its sign-in, guest image and vouches [default: on a terminal, if it has no configuration]
     #[arg(long, help_heading = "Service")]
     pub(crate) guided: bool,
+    /// Install a new gateway without --backup-to. Its clusters are then lost with this host's disk
+    #[arg(long, help_heading = "Service")]
+    pub(crate) no_backups: bool,
     /// The service manager [default: systemd if it is running, else the supervisor]
     #[arg(long, help_heading = "Service")]
     pub(crate) manager: Option<ManagerKind>,

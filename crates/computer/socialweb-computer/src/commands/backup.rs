@@ -4,7 +4,9 @@
 //! directory in a temporary subdirectory, and moves the content into place after the whole backup has been verified.
 
 mod bidders;
+mod purpose;
 mod repository;
+pub(crate) mod secret;
 mod usage;
 
 use super::transfer::TransferClient;
@@ -17,6 +19,7 @@ use backup::archive::{Kind, Reader, RecordSource};
 use backup::repository::{BackupInfo, Delay, LATEST, MomentInfo, Repository, RestorePlan};
 use backup::server::{Omission, Report, Summary};
 use bidders::Origin;
+use secret::RecoveredKeys;
 use serde_json::json;
 use server_base::encryption;
 use std::fs::{self, File};
@@ -27,8 +30,8 @@ use std::process::ExitCode;
 const STORE_DIRECTORY: &str = "store";
 /// The exit code of `admin backup` if it has written a file that lacks some volumes or logs.
 const INCOMPLETE_EXIT_CODE: u8 = 3;
-const DRILL_NOTE: &str = "\nthis is a drill copy, which cannot replace the original; it runs the tenants' Pods and calls \
-                          their webhooks";
+const DRILL_NOTE: &str = "\nthis is a drill copy, which cannot replace the original; it runs no Pods unless \
+                          `serve` gets --max-local-nodes";
 
 /// The role of a restored server.
 enum Purpose {
@@ -36,6 +39,15 @@ enum Purpose {
     Replacement { server: Option<String>, generation: Option<u32>, created_at: jiff::Timestamp },
     /// It runs beside the original.
     Drill,
+}
+
+/// The keys with which a restore encrypts the new store.
+#[derive(Clone, Copy)]
+enum Keys<'a> {
+    /// The operator keeps this file, and passes it to the server.
+    File(&'a Path),
+    /// The restore writes them to the state directory.
+    Recovered(&'a RecoveredKeys),
 }
 
 /// Runs `admin backup`.
@@ -192,7 +204,9 @@ fn with_damage_hint(error: anyhow::Error) -> anyhow::Error {
 /// Runs `admin restore`.
 pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptions) -> Result<ExitCode> {
     let key_file = options.repository.encryption_key_file.as_deref();
-    let repository = repository::open(&options.repository)?;
+    let is_drill = !options.verify_only && purpose::is_drill(&options)?;
+    let (repository, recovered) = repository::open(&options.repository).await?.unzip();
+    let recovered = recovered.flatten();
     let (backup, error_context) = match (&repository, &options.file) {
         (Some(repository), _) => {
             let error_context = format!("cannot restore from {repository}");
@@ -203,21 +217,21 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
         (None, None) => bail!("pass a file, or a repository with --from"),
     };
     let OpenBackup { mut records, created_at, id, server, generation, moment, skipped_files } = backup;
-    let key_file = key_file.context("pass the key file with --encryption-key-file")?;
+    let keys = match &recovered {
+        Some(recovered) => Keys::Recovered(recovered),
+        None => Keys::File(key_file.context("pass the key file with --encryption-key-file")?),
+    };
     let state_dir = if options.verify_only { None } else { Some(paths.state()?) };
     let origin = match (&repository, &server, &id) {
         (Some(repository), Some(server), Some(id)) => Some(Origin { repository, server, id }),
         _ => None,
     };
-    let purpose = if options.drill {
-        Purpose::Drill
-    } else {
-        Purpose::Replacement { server: server.clone(), generation, created_at }
-    };
+    let purpose =
+        if is_drill { Purpose::Drill } else { Purpose::Replacement { server: server.clone(), generation, created_at } };
     let status = StatusLine::start(if options.verify_only { "verifying the backup" } else { "restoring the backup" });
     let report = match &state_dir {
         None => runtime::spawn_blocking(move || Ok((backup::server::inspect(&mut *records)?, Vec::new()))).await?,
-        Some(state_dir) => restore_into(state_dir, key_file, records, purpose, origin).await,
+        Some(state_dir) => restore_into(state_dir, keys, records, purpose, origin).await,
     };
     drop(status);
     let (Report { summary, omissions, .. }, warnings) = report.map_err(with_damage_hint).context(error_context)?;
@@ -250,14 +264,10 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
             "the {adjective}{noun} {id}of {created_at:.0}, with {clusters} cluster(s), {volumes} volume(s) and \
              {entries} store entries"
         );
-        let drill_note = if options.drill { DRILL_NOTE } else { "" };
+        let drill_note = if is_drill { DRILL_NOTE } else { "" };
         match &state_dir {
             None => format!("verified {content}"),
-            Some(state_dir) => format!(
-                "restored {content}{drill_note}\nnext: socialweb-computer serve --state {} --encryption-key-file {}",
-                state_dir.display(),
-                key_file.display()
-            ),
+            Some(state_dir) => format!("restored {content}{drill_note}\nnext: {}", next_command(state_dir, key_file)),
         }
     })?;
     // For a backup that they name, scripts rely on the exit code 0 after other omissions, such as that of a busy volume.
@@ -268,10 +278,20 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the command that starts a restored server.
+fn next_command(state_dir: &Path, key_file: Option<&Path>) -> String {
+    let key_flag = key_file.map(|file| format!(" --encryption-key-file {}", file.display())).unwrap_or_default();
+    let service = host::ServiceLayout::new("/", host::ServerKind::Gateway);
+    if state_dir == service.default_state_dir() {
+        return format!("socialweb-computer service install gateway{key_flag}, with the original's other flags");
+    }
+    format!("socialweb-computer serve --state {}{key_flag}", state_dir.display())
+}
+
 /// Restores into an empty or missing directory. After a failure, the directory is as it was. Also returns warnings.
 async fn restore_into(
     state_dir: &Path,
-    key_file: &Path,
+    keys: Keys<'_>,
     records: Box<dyn RecordSource + Send>,
     purpose: Purpose,
     origin: Option<Origin<'_>>,
@@ -298,7 +318,7 @@ async fn restore_into(
     // This directory excludes a server, and a second `admin restore`.
     let partial = state_dir.join(server_base::stores::PARTIAL_RESTORE_DIRECTORY);
     fs::create_dir(&partial).with_context(|| format!("cannot create {}", partial.display()))?;
-    let result = match extract(&partial, key_file, records, purpose, origin).await {
+    let result = match extract(&partial, keys, records, purpose, origin).await {
         Ok(report) => move_into_place(&partial, state_dir).map(|()| report),
         Err(error) => Err(error),
     };
@@ -312,14 +332,23 @@ async fn restore_into(
 
 async fn extract(
     directory: &Path,
-    key_file: &Path,
+    keys: Keys<'_>,
     mut records: Box<dyn RecordSource + Send>,
     purpose: Purpose,
     origin: Option<Origin<'_>>,
 ) -> Result<(Report, Vec<String>)> {
     let shutdown = runtime::Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
-    let store = encryption::open_store(directory, Some(key_file), store::embedded::Options::default()).await?;
+    let key_file = match keys {
+        Keys::File(file) => file.to_owned(),
+        Keys::Recovered(recovered) => {
+            let file = encryption::settings(directory, None).key_file;
+            let written = durable_files::AtomicFile::new(&file).mode(0o600).write(recovered.key_file.expose());
+            written.with_context(|| format!("cannot write {}", file.display()))?;
+            file
+        }
+    };
+    let store = encryption::open_store(directory, Some(&key_file), store::embedded::Options::default()).await?;
     let disk = Disk { state_dir: directory.to_owned(), min_free_bytes: 0, shutdown };
     let skipped_prefixes = match purpose {
         Purpose::Replacement { .. } => Vec::new(),
@@ -334,6 +363,9 @@ async fn extract(
     let report = runtime::spawn_blocking(restore).await??;
     if let Purpose::Replacement { server, generation, created_at } = purpose {
         transfers::backups::record_predecessor(&*store, server, generation, created_at).await?;
+        if let Keys::Recovered(recovered) = keys {
+            transfers::backups::record_recovery_secret(&*store, &recovered.secret).await?;
+        }
     }
     let warnings = bidders::repeat_removals(&*store, origin).await?;
     Ok((report, warnings))

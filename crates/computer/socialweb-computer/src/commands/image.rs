@@ -2,13 +2,17 @@
 //! does not have to be running.
 
 use crate::arguments::images::ImageCommand;
+use crate::kubeconfig;
 use crate::output::{Format, StatusLine, table};
 use crate::paths::{Paths, private_directory};
+use crate::remote::printable;
 use anyhow::{Context, Result, bail, ensure};
 use images::{CacheLimits, Listed, Source, Store};
 use serde_json::json;
 use server::images::{import, open_store};
+use server_base::stores::{require_embedded, store_path};
 use socialweb::engine::{self, Engine};
+use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -28,8 +32,11 @@ pub(crate) fn run(paths: &Paths, output: Format, command: ImageCommand) -> Resul
             }
         }
         ImageCommand::List => print_images(output, &store.list()?)?,
-        ImageCommand::Remove { images } => {
+        ImageCommand::Remove { images, force } => {
             ensure_owner(&state_dir)?;
+            if !force {
+                require_unneeded(paths, &store, &images)?;
+            }
             for image in &images {
                 store.remove(image).with_context(|| format!("cannot remove {image}"))?;
             }
@@ -37,6 +44,46 @@ pub(crate) fn run(paths: &Paths, output: Format, command: ImageCommand) -> Resul
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if a workload needs an imported image that one of `references` selects. A pulled image can be pulled again.
+fn require_unneeded(paths: &Paths, store: &Store, references: &[String]) -> Result<()> {
+    let mut selected = Vec::new();
+    for reference in references {
+        selected.extend(store.imported_matching(reference).with_context(|| format!("cannot remove {reference}"))?);
+    }
+    if selected.is_empty() {
+        return Ok(());
+    }
+    let users = crate::block_on(find_users(paths, &selected));
+    let users = users.context("cannot tell whether a workload needs the images; start the server, or pass --force")?;
+    for image in &selected {
+        if let Some(user) = image.lookup_keys().iter().find_map(|key| users.get(key)) {
+            bail!("{} is needed by {}; pass --force to remove it anyway", image.name, printable(user));
+        }
+    }
+    Ok(())
+}
+
+/// Asks the server, or reads its store if it is not running.
+async fn find_users(paths: &Paths, imported: &[Listed]) -> Result<BTreeMap<String, String>> {
+    let kubeconfig_file = paths.admin_kubeconfig()?;
+    if kubeconfig_file.exists() {
+        match kubeconfig::client(&kubeconfig_file)?.get_json("/transfers/needed-images").await {
+            Ok(users) => return Ok(users),
+            Err(error) if error.api().is_some() => return Err(error.into()),
+            Err(_) => {}
+        }
+    }
+    let state_dir = paths.state()?;
+    require_embedded(&state_dir)?;
+    let directory = store_path(&state_dir);
+    if !directory.exists() {
+        return Ok(BTreeMap::new());
+    }
+    // Workloads are not encrypted, so this needs no key.
+    let store = store::Embedded::open(directory, store::embedded::Options::default())?;
+    transfers::needed_images::find_imported(&store, imported).await.map_err(anyhow::Error::from_boxed)
 }
 
 /// Imports `source`, which is an archive, `-`, or an image of a container engine.

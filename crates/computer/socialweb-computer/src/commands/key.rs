@@ -18,6 +18,7 @@ use store_drivers::{Options, redact};
 use vault::{Encryption, KeyStatus, SharedEncryption};
 
 const BACKUP_REMINDER: &str = "Back up the key file: the store is unreadable without it.";
+const ROTATION_NOTE: &str = "The recovery secret stays valid. If you keep a copy of the key file, update it.";
 
 /// A store and its encryption settings.
 enum Target {
@@ -40,7 +41,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: KeyCommand) -> R
         KeyCommand::Rotate(flags) => {
             let target = Target::open(paths, flags).await?;
             target.rotate(&paths.state()?).await.context("cannot rotate the key")?;
-            print_status(&target, output, BACKUP_REMINDER).await?;
+            print_status(&target, output, ROTATION_NOTE).await?;
         }
         KeyCommand::Retire { id, flags } => {
             let target = Target::open(paths, flags).await?;

@@ -1,5 +1,6 @@
 //! The `service` commands, which manage a server as a service of this host.
 
+mod backup_guide;
 mod bidder_guide;
 mod capacity;
 
@@ -11,6 +12,7 @@ use crate::paths::Paths;
 use crate::serve;
 use crate::serve::service::{flags, list_children};
 use anyhow::{Context, Result, bail, ensure};
+use backup_guide::BackupChoice;
 use host::process::ServiceProcess;
 use host::{Installation, ServerKind, ServiceId, ServiceLayout, upgrade};
 use serde_json::{Value, json};
@@ -100,14 +102,22 @@ fn install(paths: &Paths, output: Format, options: InstallOptions) -> Result<()>
     {
         bidder_guide::add_join_variable(&mut settings, &value)?;
     }
-    let options = host::install::Options {
+    let is_gateway = kind == ServerKind::Gateway;
+    ensure!(is_gateway || !options.no_backups, "--no-backups applies only to a gateway");
+    let backups = if is_gateway { Some(BackupChoice::get(&options, &layout, &mut settings)?) } else { None };
+    let mut options = host::install::Options {
         config_file: options.config_file,
         manager: options.manager,
         user: options.user,
         state_dir: paths.explicit_state().map(absolute).transpose()?,
         cache_dir: paths.explicit_cache().map(absolute).transpose()?,
         timeout: options.timeout.get(),
+        ..host::install::Options::default()
     };
+    if let Some(backups) = &backups {
+        backups.grant_access(&mut options);
+    }
+    let was_restored = host::is_restored(options.state_dir.as_ref().unwrap_or(&layout.default_state_dir()));
     let (installation, restarted) = if is_guided {
         bidder_guide::install(paths, &layout, &options, settings)?
     } else {
@@ -144,7 +154,11 @@ fn install(paths: &Paths, output: Format, options: InstallOptions) -> Result<()>
             if kind.runs_vms() { describe_confinement(confinement.as_deref()) } else { "it runs no VMs on this host" },
             setup.map(|setup| format!("\n\n{setup}")).or(next_steps).unwrap_or_default()
         )
-    })
+    })?;
+    match backups {
+        Some(backups) => backups.finish(&paths.with_state(installation.state_dir().to_owned()), was_restored),
+        None => Ok(()),
+    }
 }
 
 fn requester_steps(installation: &Installation) -> String {

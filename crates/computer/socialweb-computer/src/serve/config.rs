@@ -23,6 +23,8 @@ use server_base::vaults::{PreviousVault, VaultConfig};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+const DEFAULT_MAX_LOCAL_NODES: usize = 64;
+
 /// The agents that the build script has written. One that this build does not embed is empty.
 static EMBEDDED_AGENTS: [EmbeddedAgent; 2] = [
     EmbeddedAgent { content: include_bytes!(concat!(env!("OUT_DIR"), "/AGENT")), id: env!("EMBEDDED_AGENT_ID") },
@@ -85,7 +87,8 @@ pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Co
             prepare: !flags.no_prepare,
             ..machines(&flags.machines)
         },
-        max_local_nodes: flags.renting.max_local_nodes,
+        max_local_nodes: flags.renting.max_local_nodes.unwrap_or(DEFAULT_MAX_LOCAL_NODES),
+        allows_drill_nodes: flags.renting.max_local_nodes.is_some(),
         images: images(flags.image_flags, flags.insecure_registries, flags.images),
         link: crate::arguments::link::server_options(
             &flags.link,

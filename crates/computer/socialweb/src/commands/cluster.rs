@@ -474,6 +474,7 @@ fn describe(cluster: &Cluster) -> String {
         format!("settings:         {}", settings(cluster)),
     ];
     lines.extend(cluster.expires_at().map(|time| format!("expires:          {time}")));
+    lines.extend(backups::describe_interrupted_restore(cluster));
     // Zero means that no node expires.
     let expiry = status.node_expiry.filter(|time| *time > 0).and_then(|time| jiff::Timestamp::from_second(time).ok());
     lines.extend(expiry.map(|time| format!("node expiry:      {time}")));

@@ -227,7 +227,7 @@ fn http_client(tls: rustls::ClientConfig) -> Result<reqwest::Client> {
 
 /// Sends a request. An error response, which is a Kubernetes Status or an XRPC error, becomes its message.
 async fn send(request: RequestBuilder) -> Result<Response> {
-    let response = request.send().await.context("the connection to the server failed")?;
+    let response = request.send().await.map_err(connection_error)?;
     let status = response.status();
     if status.is_success() {
         return Ok(response);
@@ -242,6 +242,17 @@ async fn send(request: RequestBuilder) -> Result<Response> {
         Some(explanation) => bail!("{explanation}: {message}"),
         None => bail!("{message}"),
     }
+}
+
+/// The server finishes or undoes an operation whose client is gone, so only a failed connect has a known result.
+fn connection_error(error: reqwest::Error) -> anyhow::Error {
+    if !error.is_request() || error.is_connect() || error.is_body() {
+        return anyhow::Error::from(error).context("the connection to the server failed");
+    }
+    anyhow::anyhow!(
+        "the connection to the server failed before it answered. The operation continues unless the server has stopped. \
+         `cluster get NAME` shows a new cluster, and says if a restore was interrupted and must be repeated"
+    )
 }
 
 pub(crate) async fn read_json(mut response: Response) -> Result<Value> {

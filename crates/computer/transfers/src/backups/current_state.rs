@@ -1,9 +1,11 @@
-//! Saves the content of a cluster that a restore in place is about to replace.
+//! Saves the content of a cluster before and after a restore in place replaces it.
 
+use super::Backups;
 use crate::Transfers;
 use crate::restore::Requester;
 use anyhow::{Context, Result, ensure};
 use apimachinery::status::ApiError;
+use backup::repository::BackupInfo;
 use std::time::Duration;
 use stored_files::Kind;
 use tokio::time::timeout;
@@ -35,20 +37,7 @@ impl Transfers {
         if backups.window().is_some() {
             return backups.save_moment(logical_cluster).await;
         }
-        // A tenant can cause this backup, so it neither postpones a scheduled one nor makes one expire.
-        let server = backups.status().await?.server;
-        let create = || {
-            let source = backups.source.clone().temporary(logical_cluster);
-            backups.write(backups.target.repository.create(source, &server))
-        };
-        // The cluster is stopped, so this waits only briefly for a pruning, which may be the cause of a failure.
-        let info = match create().await {
-            Ok(info) => info,
-            Err(error) => {
-                drop(timeout(PRUNING_TIMEOUT, backups.operation_lock.lock()).await.map_err(|_| error)?);
-                create().await?
-            }
-        };
+        let info = backups.take_temporary_backup(Some(logical_cluster)).await?;
         let has_cluster = info.clusters.iter().any(|cluster| cluster.logical_cluster == logical_cluster);
         ensure!(has_cluster, "the cluster is being deleted");
         let directory = Kind::Volumes.relative_path(logical_cluster);
@@ -58,5 +47,24 @@ impl Transfers {
             ensure!(!exists || omission.is_missing_on_host(), "backup {} lacks {}", info.id, omission.path);
         }
         Ok(info.id)
+    }
+}
+
+impl Backups {
+    /// A tenant can cause this backup, so it neither postpones a scheduled one nor makes one expire.
+    pub(crate) async fn take_temporary_backup(&self, replaced_cluster: Option<&str>) -> Result<BackupInfo> {
+        let server = self.status().await?.server;
+        let create = || {
+            let source = self.source.clone().temporary(replaced_cluster);
+            self.write(self.target.repository.create(source, &server))
+        };
+        // The cluster may be stopped, so this waits only briefly for a pruning, which may be the cause of a failure.
+        match create().await {
+            Ok(info) => Ok(info),
+            Err(error) => {
+                drop(timeout(PRUNING_TIMEOUT, self.operation_lock.lock()).await.map_err(|_| error)?);
+                Ok(create().await?)
+            }
+        }
     }
 }

@@ -26,7 +26,7 @@ const CREATE_FIX: &str = "run `socialweb-computer admin backup create`, which pr
 const LIST_FIX: &str = "run `socialweb-computer admin backup list`, and correct its error";
 const OMISSIONS_FIX: &str =
     "correct the causes that `socialweb-computer admin backup list` shows, and run `admin backup create`";
-const KEY_FILE_FIX: &str = "make the key file readable, and keep a copy off this host";
+const KEY_FILE_FIX: &str = "make the key file readable";
 
 /// The configuration on which the findings depend.
 struct Settings {
@@ -65,9 +65,6 @@ pub(super) async fn of_running_server(backups: &Backups) -> Vec<Finding> {
         add_lineage_error(&mut findings, &error);
     }
     findings.extend(of_location(&target.config, &target.state_dir).await);
-    let key_file = target.key_file.display();
-    let reminder = format!("no backup can be restored without the key file {key_file}; keep a copy off this host");
-    findings.push(Finding::ok(CHECK, reminder));
     findings
 }
 

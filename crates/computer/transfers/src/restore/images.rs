@@ -1,14 +1,14 @@
-//! Restores the pushed images that a cluster's workloads name, and that its account's registry no longer has.
+//! Restores the pushed and imported images that a cluster's workloads name, and that the host no longer has.
 //!
-//! A registry keeps no image for the sake of a backup. Each backup has the whole registry instead.
+//! The host keeps no image for the sake of a backup. Each backup has all of them instead.
 
 use super::{Records, Requester};
-use crate::Transfers;
+use crate::{Transfers, needed_images};
 use api::account::owning_account;
 use apimachinery::status::ApiError;
 use apiserver::registry::ClusterContent;
 use backup::archive::Record;
-use image_registry::workloads::{KINDS, image_names, own_image_name};
+use image_registry::workloads::{KINDS, own_image_name};
 use image_registry::{Recovery, Reference, Registry};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -20,38 +20,34 @@ pub(super) struct SavedImages {
     pub(super) backup: String,
     /// The logical cluster in that backup.
     pub(super) source: String,
-    pub(super) references: Vec<Reference>,
+    /// The names in its workloads.
+    pub(super) names: Vec<String>,
+    /// The hosts with which a name refers to the account's registry.
+    pub(super) registry_hosts: Vec<String>,
     pub(super) requester: Requester,
     /// Whether the restore continues without them.
     pub(super) is_optional: bool,
 }
 
-/// Lists the images of the workloads whose names start with one of `hosts`.
-pub(super) fn references(content: &ClusterContent, hosts: &[String]) -> Result<Vec<Reference>, ApiError> {
+/// Lists the images of the workloads.
+pub(super) fn names(content: &ClusterContent) -> Result<Vec<String>, ApiError> {
     let mut names = BTreeSet::new();
     for object in content.export() {
         let (path, json) = object?;
         let is_workload = KINDS.iter().any(|(resource, _)| path.starts_with(&format!("{resource}/")));
         if is_workload && let Ok(object) = serde_json::from_slice::<Value>(&json) {
-            names.extend(needed_images(&object, hosts));
+            names.extend(needed_images::of_object(&object));
         }
     }
-    Ok(names.iter().filter_map(|name| Reference::parse(name, String::new())).collect())
-}
-
-/// Includes the image to which a release of an app rolls back. Its tag may have moved.
-fn needed_images(object: &Value, hosts: &[String]) -> Vec<String> {
-    let mut names = image_names(object, hosts);
-    if let Some(pinned) = deploy::pinned_image(object) {
-        names.extend(own_image_name(&pinned, hosts));
-    }
-    names
+    Ok(Vec::from_iter(names))
 }
 
 impl Transfers {
-    /// Adds the images to the registry of the account that has the logical cluster `target`. This function blocks.
+    /// Returns the images for the logical cluster `target`. This function blocks.
     pub(super) fn restore_images(&self, target: &str, images: &SavedImages) -> Result<(), ApiError> {
-        let Err(mut error) = self.copy_images(target, images) else { return Ok(()) };
+        let Err(mut error) = self.copy_images(target, images).and_then(|()| self.copy_imported_images(images)) else {
+            return Ok(());
+        };
         if images.is_optional {
             tracing::warn!(target_cluster = target, %error, "restoring a cluster without its removed images");
             return Ok(());
@@ -67,11 +63,13 @@ impl Transfers {
         // The operator's clusters have no registry.
         let Some(account) = owning_account(target) else { return Ok(()) };
         let Some(saved_account) = owning_account(&images.source) else { return Ok(()) };
-        if images.references.is_empty() {
+        let own_names = images.names.iter().filter_map(|name| own_image_name(name, &images.registry_hosts));
+        let references: Vec<Reference> = own_names.filter_map(|name| Reference::parse(&name, String::new())).collect();
+        if references.is_empty() {
             return Ok(());
         }
         let registry = Registry::of_account(ClustersDirectory::new(&self.disk.state_dir).path(), account);
-        let missing = registry.unresolved(images.references.clone()).map_err(registry_error)?;
+        let missing = registry.unresolved(references).map_err(registry_error)?;
         if missing.is_empty() {
             return Ok(());
         }
@@ -91,6 +89,42 @@ impl Transfers {
         if count > 0 {
             tracing::info!(account, backup = images.backup, count, "restored removed images");
         }
+        Ok(())
+    }
+
+    /// Every cluster can use an imported image, so only the operator can undo its removal.
+    fn copy_imported_images(&self, images: &SavedImages) -> Result<(), ApiError> {
+        if images.requester != Requester::Operator || images.names.is_empty() {
+            return Ok(());
+        }
+        let store = self.image_store().map_err(import_error)?;
+        let missing = store.not_imported(&images.names).map_err(import_error)?;
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let directory = images::Store::imported_directory() + "/";
+        let saved_index = read_content(self.open_files(images, &directory, vec![INDEX_FILE.to_owned()])?)?;
+        if saved_index.is_empty() {
+            return Ok(());
+        }
+        let mut recovery = store.recover(&saved_index, &missing).map_err(import_error)?;
+        let files = Vec::from_iter(recovery.files());
+        if files.is_empty() {
+            return Ok(());
+        }
+        let mut records = self.open_files(images, &directory, files)?;
+        while let Some(record) = records.next()? {
+            match record {
+                Record::File { path, size } => {
+                    let name = path.strip_prefix(&directory).unwrap_or_default();
+                    recovery.start_file(name, size).map_err(import_error)?;
+                }
+                Record::Data { offset, bytes } => recovery.write(offset, &bytes).map_err(import_error)?,
+                _ => {}
+            }
+        }
+        let count = recovery.finish().map_err(import_error)?;
+        tracing::info!(backup = images.backup, count, "restored imported images");
         Ok(())
     }
 
@@ -143,19 +177,6 @@ fn registry_error(error: image_registry::Error) -> ApiError {
     ApiError::new(409, "Conflict", error.to_string())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn a_release_also_needs_the_image_that_it_has_run() {
-        let container = json!({"name": "app", "image": "registry.test/shop:1"});
-        let release = json!({
-            "metadata": {"annotations": {"socialweb.computer/findings": r#"{"digest": "sha256:abc"}"#}},
-            "data": {"spec": {"template": {"spec": {"containers": [container]}}}},
-        });
-        assert_eq!(needed_images(&release, &["registry.test".to_owned()]), ["shop:1", "shop:1@sha256:abc"]);
-        assert!(needed_images(&release, &["other.test".to_owned()]).is_empty());
-    }
+fn import_error(error: images::Error) -> ApiError {
+    ApiError::new(409, "Conflict", runtime::error_chain(&error))
 }

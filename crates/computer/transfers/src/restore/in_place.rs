@@ -7,7 +7,7 @@
 //! 3. Back up its present content.
 //! 4. Stage the objects, and commit. A failure before the commit leaves the old content, and any later one the new.
 //! 5. [Settle](super::settle) the restore, which moves the staged content into the cluster and starts it.
-//! 6. Wait until the continuous backup has the result.
+//! 6. Wait until a moment or a backup has the result.
 
 use super::catalog::Source;
 use super::{Requester, Restore, SavedData, access};
@@ -49,34 +49,42 @@ impl Transfers {
             let _permits = permits;
             let mut restored = RestoredCluster::default();
             if let Some(existing) = &existing {
+                let _running =
+                    Handle::current().block_on(this.begin_replacement(&destination, &source.logical_cluster))?;
                 restored.undo_backup =
                     Some(this.replace_from(&repository, &source, existing, &destination, &restore)?);
                 let cluster =
                     Handle::current().block_on(this.find_cluster(&destination.workspace, &destination.name))?;
                 restored.cluster = cluster.ok_or_else(being_deleted)?;
+                Handle::current().block_on(this.operations.clear_annotation(&destination, &restored.cluster));
             } else {
+                let _running = Handle::current().block_on(this.operations.begin("restore", &destination));
                 restored.cluster = this.recreate_from(&repository, &source, &destination, restore)?;
             }
             let undo_backup = restored.undo_backup.as_deref();
             let cluster = &source.logical_cluster;
-            Handle::current().block_on(this.save_restored_state(cluster));
+            Handle::current().block_on(this.save_restored_state(cluster, existing.is_some()));
             tracing::info!(backup = source.backup, cluster, undo_backup, "restored a cluster in place");
             Ok(restored)
         });
         thread.await.map_err(ApiError::internal)?
     }
 
-    /// Waits until a moment has the restored cluster. Earlier moments can lack its volumes. The restore is committed,
-    /// so a failure is only logged.
-    async fn save_restored_state(&self, cluster: &str) {
+    /// Waits until the repository has the restored cluster. Earlier moments can lack its volumes, and a restore of the
+    /// server would otherwise get the undo backup. The restore is committed, so a failure is only logged.
+    async fn save_restored_state(&self, cluster: &str, has_undo_backup: bool) {
         let Some(backups) = &self.backups else { return };
-        if backups.window().is_none() {
+        let shutdown = &self.restores.shutdown;
+        let saved = if backups.window().is_some() {
+            shutdown.unless_triggered(backups.save_moment(cluster)).await
+        } else if has_undo_backup {
+            shutdown.unless_triggered(Box::pin(backups.take_temporary_backup(None))).await.map(|info| Ok(info?.id))
+        } else {
             return;
-        }
-        let saved = self.restores.shutdown.unless_triggered(backups.save_moment(cluster)).await;
+        };
         if let Some(Err(error)) = saved {
             let error = format!("{error:#}");
-            tracing::warn!(cluster, error, "the continuous backup lacks the result of a restore in place");
+            tracing::warn!(cluster, error, "the backups lack the result of a restore in place");
         }
     }
 

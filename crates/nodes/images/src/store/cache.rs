@@ -22,7 +22,7 @@ use oci::registry::BlobFile;
 use oci::{Architecture, Digest, Error, IoContext};
 use serde::{Deserialize, Serialize};
 
-use super::{PinnedImage, files, platform_key};
+use super::{PARSER_VERSION, PinnedImage, files, platform_key};
 use crate::CacheLimits;
 
 /// Maximum space that a writer reserves ahead. Writers reserve in batches, because each reservation scans the cache.
@@ -44,6 +44,15 @@ pub(super) struct Record {
     /// digests.
     pub(super) names: BTreeSet<String>,
     pub(super) layers: Vec<Digest>,
+    #[serde(default)]
+    parser_version: u32,
+}
+
+impl Record {
+    /// An image without a user runs as root, so its configuration is read again if the parser may have missed one.
+    fn is_reliable(&self) -> bool {
+        self.parser_version >= PARSER_VERSION || !self.image.config.user.is_empty()
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -57,10 +66,10 @@ impl Cache {
         self.path(key, "erofs")
     }
 
-    /// Returns a pulled image unless part of it was evicted.
+    /// Returns a pulled image unless part of it was evicted, or its configuration must be read again.
     pub(crate) fn find(&self, repo_digest: &str, architecture: Architecture) -> io::Result<Option<PinnedImage>> {
         let path = self.record_path(repo_digest, architecture);
-        let Some(Record { image, .. }) = read_record(&path) else { return Ok(None) };
+        let Some(Record { image, .. }) = read_record(&path).filter(Record::is_reliable) else { return Ok(None) };
         let rootfs = self.rootfs_path(&image.rootfs);
         let pinned = PinnedImage::open(image, rootfs)?;
         // Pinning the record briefly marks it as recently used.
@@ -77,7 +86,8 @@ impl Cache {
         layers: Vec<Digest>,
     ) -> Result<(), Error> {
         let path = self.record_path(image.repo_digest.as_deref().unwrap_or_default(), architecture);
-        let mut record = read_record(&path).unwrap_or(Record { image, architecture, names: BTreeSet::new(), layers });
+        let new_record = Record { image, architecture, names: BTreeSet::new(), layers, parser_version: PARSER_VERSION };
+        let mut record = read_record(&path).filter(Record::is_reliable).unwrap_or(new_record);
         if record.names.len() >= MAX_NAMES_PER_IMAGE || !record.names.insert(name) {
             return Ok(());
         }

@@ -1,10 +1,11 @@
-//! Images that the operator has imported from archives. Every cluster may use them, and they are never evicted.
+//! Images that were imported from archives. Every cluster may use them, and they are never evicted.
 //!
 //! The directory holds `index.json` and one `<key>.erofs` per root file system. Writers lock the directory.
 //!
 //! A file that a node's VM uses as a disk is *pinned* by a shared file lock, which prevents its removal.
 
 mod sharing;
+pub(crate) mod temporary;
 
 use durable_files::ignore_not_found;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use oci::protocol::Image;
 use oci::{Architecture, DEFAULT_REGISTRY, Digest, Error, ImageOptions, IoContext, Reference};
 use serde::{Deserialize, Serialize};
 
-use super::{PinnedImage, files, parse_platform_key, platform_key};
+use super::{PARSER_VERSION, PinnedImage, files, parse_platform_key, platform_key};
 use crate::rootfs::Builder;
 
 const INDEX_FILE: &str = "index.json";
@@ -35,6 +36,17 @@ struct Index {
     images: Images,
     /// The names and IDs in each imported archive, by the archive's [`fingerprint`].
     archives: BTreeMap<String, BTreeMap<String, Digest>>,
+    /// The keys of the images with [`Lifetime::Temporary`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    temporary: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lifetime {
+    /// The image stays until the operator removes it.
+    Permanent,
+    /// The image goes when nothing needs it.
+    Temporary,
 }
 
 #[derive(Clone, Debug)]
@@ -64,25 +76,41 @@ impl Imported {
         Ok(self.read_index()?.images)
     }
 
-    /// Imports all images of an archive or none.
-    pub(super) fn import(&self, path: &Path, name: Option<&Reference>) -> Result<Images, Error> {
+    /// Imports all images of an archive or none. Also returns the pins of temporary images.
+    pub(super) fn import(
+        &self,
+        path: &Path,
+        name: Option<&Reference>,
+        lifetime: Lifetime,
+    ) -> Result<(Images, Vec<files::LockedFile>), Error> {
         let file = File::open(path).context(READ_CONTEXT)?;
         let fingerprint = fingerprint(&file).filter(|_| name.is_none());
         if let Some(fingerprint) = &fingerprint
             && let Some(images) = self.find_previous_import(fingerprint)?
         {
-            return Ok(images);
+            return Ok((images, Vec::new()));
         }
         let _lock = self.lock()?;
         let result = self.convert_archive(file, name).and_then(|images| {
             let mut index = self.read_index()?;
+            let mut pins = Vec::new();
+            for (key, image) in &images {
+                if lifetime == Lifetime::Permanent {
+                    index.temporary.remove(key);
+                    continue;
+                }
+                pins.extend(files::pin_existing(&self.rootfs_path(&image.rootfs)).context(WRITE_CONTEXT)?);
+                if !index.images.contains_key(key) {
+                    index.temporary.insert(key.clone());
+                }
+            }
             index.images.extend(images.clone());
             if index.archives.len() >= MAX_ARCHIVES {
                 index.archives.clear();
             }
             let ids = images.iter().map(|(name, image)| (name.clone(), image.id.clone())).collect();
             index.archives.extend(fingerprint.map(|fingerprint| (fingerprint, ids)));
-            self.write_index(index).map(|()| images)
+            self.write_index(index).map(|()| (images, pins))
         });
         self.remove_unreferenced()?;
         result
@@ -182,6 +210,7 @@ impl Imported {
     fn write_index(&self, mut index: Index) -> Result<(), Error> {
         let is_current = |(name, id): (&String, &Digest)| index.images.get(name).is_some_and(|image| image.id == *id);
         index.archives.retain(|_, ids| ids.iter().all(is_current));
+        index.temporary.retain(|key| index.images.contains_key(key));
         files::replace_atomically(&self.directory.join(INDEX_FILE), &serde_json::to_vec(&index).context(WRITE_CONTEXT)?)
             .context(WRITE_CONTEXT)
     }
@@ -231,8 +260,15 @@ fn list_platform(
     Ok(images)
 }
 
-/// Identifies a version of a regular file without reading it.
+/// Identifies a version of a regular file without reading it, and the parser that has read it.
 fn fingerprint(file: &File) -> Option<String> {
     let file = file.metadata().ok().filter(fs::Metadata::is_file)?;
-    Some(format!("{}:{}:{}:{}.{}", file.dev(), file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+    Some(format!(
+        "{PARSER_VERSION}:{}:{}:{}:{}.{}",
+        file.dev(),
+        file.ino(),
+        file.len(),
+        file.ctime(),
+        file.ctime_nsec()
+    ))
 }

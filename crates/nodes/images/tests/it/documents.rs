@@ -37,3 +37,28 @@ async fn keys_are_read_in_any_letter_case() {
         assert_eq!((config.user.as_str(), config.cmd), ("1000", vec!["run".to_owned()]), "{name}");
     }
 }
+
+#[tokio::test]
+async fn a_cached_image_whose_user_an_earlier_release_has_missed_is_read_again() {
+    let layer = layer("a", 1);
+    let config = json!({"config": {"user": "1000"}, "rootfs": {"diff_ids": [Digest::of(&layer)]}}).to_string();
+    let descriptor = |blob: &[u8]| json!({"digest": Digest::of(blob), "size": blob.len()});
+    let manifest = json!({"config": descriptor(config.as_bytes()), "layers": [descriptor(&layer)]}).to_string();
+    let registry = Registry::start().await;
+    let host = TestHost::new(&[&registry]);
+    let name = registry.push("app", &[&layer]);
+    registry.put("app", &format!("blobs/{}", Digest::of(config.as_bytes())), config.as_bytes());
+    registry.put("app", &format!("manifests/{}", Digest::of(manifest.as_bytes())), manifest.as_bytes());
+    registry.put("app", "manifests/1", manifest.as_bytes());
+    host.pull("a", &name, &[]).await.unwrap();
+
+    let path = host.files("cache", ".json").remove(0);
+    let mut record: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    record.as_object_mut().unwrap().remove("parser_version").unwrap();
+    record["image"]["config"]["User"] = "".into();
+    std::fs::write(&path, record.to_string()).unwrap();
+
+    assert_eq!(host.attach("a", &name).await, None);
+    host.pull("a", &name, &[]).await.unwrap();
+    assert_eq!(host.attach("a", &name).await.unwrap().config.user, "1000");
+}

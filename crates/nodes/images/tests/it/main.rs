@@ -15,4 +15,5 @@ mod refusals;
 mod registry;
 mod rootfs;
 mod sources;
+mod temporary;
 mod transfers;

@@ -37,7 +37,7 @@ pub struct BackupInfo {
     /// backups of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<BTreeMap<String, Space>>,
-    /// Whether it was taken to undo a restore. It then expires after a day, and displaces no other backup.
+    /// Whether it was taken before or after a restore in place. It then expires after a day, and displaces no other backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_temporary: bool,
     /// The logical cluster whose restore it undoes.

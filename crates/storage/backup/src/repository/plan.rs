@@ -428,6 +428,12 @@ fn select(states: &[State], lineages: &Lineages, current: &str) -> Option<Restor
     } else if !is_own {
         let reason = format!("server {current} has replaced the one that wrote {}, but has no backup", newest.id);
         plan.outdated_because = Some(reason);
+    } else if let Some(cluster) = newest.backup().and_then(|info| info.replaced_cluster.as_ref()) {
+        let reason = format!(
+            "{} has the cluster {cluster} as it was before a restore in place, whose result no backup has",
+            newest.id
+        );
+        plan.outdated_because = Some(reason);
     }
     if let Some(info) = newest.backup() {
         plan.captured_at = info.created_at;

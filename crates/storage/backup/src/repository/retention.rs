@@ -299,6 +299,20 @@ mod tests {
     }
 
     #[test]
+    fn a_clock_that_is_far_ahead_expires_no_more_than_the_next_day_would() {
+        let first = backup("2026-01-01T03:00").time;
+        let day = |number: i64| first + jiff::SignedDuration::from_hours(24 * number);
+        let expired_at = |now| {
+            let times = (0..30).map(day).chain([now]);
+            let backups: Vec<_> = times.map(|time| Candidate { time, is_intact: true, has_omissions: false }).collect();
+            Retention::default().expired(&backups, now)
+        };
+        let after_jump = expired_at(day(36_500));
+        assert!(after_jump.len() <= expired_at(day(30)).len() + 1, "{after_jump:?}");
+        assert!((24..=30).all(|index| !after_jump.contains(&index)), "{after_jump:?}");
+    }
+
+    #[test]
     fn incomplete_backups_expire_only_each_other() {
         let first = backup("2026-01-01T03:00").time;
         let backups: Vec<Candidate> = (0..60)

@@ -36,6 +36,7 @@ pub struct Source {
     pub(super) vault: Option<ExternalVault>,
     pub(super) volumes: Arc<Volumes>,
     pub(super) describe_cluster: fn(&Entry) -> Option<ClusterInfo>,
+    is_temporary: bool,
     replaced_cluster: Option<String>,
     pub(super) account_daily_bytes: Option<NonZeroU64>,
 }
@@ -43,7 +44,15 @@ pub struct Source {
 impl Source {
     /// `vault` is the server's vault, if that is outside the store.
     pub fn new(store: Arc<dyn Store>, vault: Option<ExternalVault>, volumes: Arc<Volumes>) -> Self {
-        Self { store, vault, volumes, describe_cluster: |_| None, replaced_cluster: None, account_daily_bytes: None }
+        Self {
+            store,
+            vault,
+            volumes,
+            describe_cluster: |_| None,
+            is_temporary: false,
+            replaced_cluster: None,
+            account_daily_bytes: None,
+        }
     }
 
     /// Applies [`Retention::account_daily_bytes`](super::Retention::account_daily_bytes) to a continuous backup.
@@ -51,9 +60,9 @@ impl Source {
         Self { account_daily_bytes, ..self }
     }
 
-    /// Makes the backup [temporary](BackupInfo::is_temporary), for the restore that replaces this logical cluster.
-    pub fn temporary(self, replaced_cluster: &str) -> Self {
-        Self { replaced_cluster: Some(replaced_cluster.to_owned()), ..self }
+    /// Makes the backup [temporary](BackupInfo::is_temporary). With `replaced_cluster`, it undoes that cluster's restore.
+    pub fn temporary(self, replaced_cluster: Option<&str>) -> Self {
+        Self { is_temporary: true, replaced_cluster: replaced_cluster.map(str::to_owned), ..self }
     }
 
     /// Sets the function that decodes the entry of a Cluster object for [`BackupInfo::clusters`].
@@ -128,7 +137,7 @@ pub(super) fn create(
         omissions,
         clusters,
         space,
-        is_temporary: source.replaced_cluster.is_some(),
+        is_temporary: source.is_temporary,
         replaced_cluster: source.replaced_cluster.clone(),
         moment,
     };

@@ -251,7 +251,7 @@ fn images_and_tokens_are_in_backups_and_end_with_the_account() -> Result<()> {
         &key_flag,
     ];
     let copy = TestEnv::without_server(Artifacts::from_environment()?, &flags)?;
-    copy.run(&["admin", "restore", &backup, &key_flag])?;
+    copy.run(&["admin", "restore", "--replace", &backup, &key_flag])?;
     copy.start()?;
     let original = std::mem::replace(&mut gateway, GatewayEnv::connect(copy)?);
 

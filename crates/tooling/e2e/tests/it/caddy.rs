@@ -31,7 +31,7 @@ mod long {
 
             let host = ServiceHost::staged(Artifacts::from_environment()?)?;
             let config = host.write("gateway.toml", GATEWAY_CONFIG)?;
-            host.run(&format!("service install gateway --config-file {config} --no-prepare"))?.ok()?;
+            host.run(&format!("service install gateway --no-backups --config-file {config} --no-prepare"))?.ok()?;
             let options = format!("\n{{\nadmin off\nskip_install_trust\ncert_issuer acme {}\n", pebble.directory_url());
             let caddyfile = host.write("Caddyfile", &CADDYFILE.replacen("\n{\n", &options, 1))?;
             let home = tempfile::tempdir()?;

@@ -9,14 +9,17 @@ mod charges;
 pub(crate) mod continuous;
 mod extended;
 mod in_place;
+mod interruptions;
 mod lineage;
 mod missing_files;
 mod notifications;
 mod private_keys;
+pub(crate) mod recovery;
 mod repository;
 pub(crate) mod restores;
 mod schedule;
 mod second_move;
+mod unused_images;
 
 use anyhow::{Context, Result, ensure};
 use e2e::{Kubectl, Mode, S3Server, TestEnv, WAIT_TIMEOUT, until};

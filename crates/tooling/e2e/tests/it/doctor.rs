@@ -78,7 +78,7 @@ fn doctor_guides_an_unprivileged_installation_to_a_working_domain() -> Result<()
         // The file's relative paths must survive the copy to the installation.
         let config = host.write("own.toml", "gateway-tls-cert = 'chain.pem' # kept\ngateway-tls-key = 'key.pem'")?;
         let installed = host.json(&format!(
-            "service install gateway --user nobody --config-file {config} --domain {DOMAIN} --allow-account did:web:a.test \
+            "service install gateway --no-backups --user nobody --config-file {config} --domain {DOMAIN} --allow-account did:web:a.test \
              --no-acme --ingress-tls-cert {chain} --ingress-tls-key {key} --plc-url https://plc.example.test \
              --max-local-nodes 0 --agent {agent}"
         ))?;

@@ -281,7 +281,7 @@ mod long {
             list[0]["name"] == "localhost/app:1" && list[0]["inUse"] == true && list[1]["name"] == IMAGE,
             "wrong image list: {list}"
         );
-        env.run(&["admin", "image", "remove", IMAGE])?;
+        env.run(&["admin", "image", "remove", "--force", IMAGE])?;
         create_pod(&kubectl, "removed", json!({"image": IMAGE, "imagePullPolicy": "Never"}))?;
         expect_event(&kubectl, "removed", "ErrImageNeverPull", "not present")?;
 

@@ -74,7 +74,7 @@ fn the_default_gateway_confines_its_nodes_and_keeps_them() -> Result<()> {
 fn install_gateway(host: &ServiceHost, artifacts: &Artifacts) -> Result<()> {
     // The agent is beside the program, so the installation copies it.
     let flags = format!("--no-prepare --image {}", artifacts.image.display());
-    let installed = host.json(&format!("service install gateway {flags}"))?;
+    let installed = host.json(&format!("service install gateway --no-backups {flags}"))?;
     println!("installed: {installed}");
     ensure!(installed["user"] == "socialweb-gateway" && installed["confinement"] == "dedicated-uid", "{installed}");
     link_kernels("gateway")

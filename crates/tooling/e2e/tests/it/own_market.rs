@@ -101,7 +101,8 @@ fn only_an_admitted_bidder_has_a_public_url_and_it_stays_signed_in() -> Result<(
     admit("renewed")?;
     env.run(&["admin", "backup", "create"])?;
     let key_file = env.directory().join("state/encryption.key").display().to_string();
-    let restore = format!("admin restore --from={backups} --backup={earlier} --encryption-key-file={key_file}");
+    let restore =
+        format!("admin restore --replace --from={backups} --backup={earlier} --encryption-key-file={key_file}");
     let warnings = Cli::new(artifacts.clone())?.run(&restore)?.errors;
     for expected in ["home stays removed", "renewed stays removed", "these bidders are admitted: kept;"] {
         assert!(warnings.contains(expected), "{warnings}");

@@ -1,5 +1,6 @@
 //! Installation, upgrade and rollback under the built-in supervisor, in a temporary root directory.
 
+mod backups;
 pub(crate) mod client;
 mod extended;
 mod remote_nodes;
@@ -74,8 +75,10 @@ fn install_with_nodes(artifacts: &Artifacts, gateway_address: &str, settings: &s
     // A service does not inherit the proxy variables that the download of the kernel may need.
     host.operate(&format!("host prepare --agent {agent}"))?;
     let config = host.write("gateway.toml", &config)?;
-    let installed =
-        host.json(&format!("service install gateway --config-file {config} --cache {}", shared_cache()?.display()))?;
+    let installed = host.json(&format!(
+        "service install gateway --no-backups --config-file {config} --cache {}",
+        shared_cache()?.display()
+    ))?;
     Ok((host, digest(&installed["current"])?))
 }
 
@@ -146,14 +149,15 @@ fn expect_echo(session: &mut Streaming, line: &str) -> Result<()> {
 
 pub(crate) fn install_gateway(host: &ServiceHost) -> Result<Value> {
     let config = host.write("gateway.toml", "no-prepare = true\ngateway-listen = '127.0.0.1:0'\n")?;
-    host.json(&format!("service install gateway --config-file {config}"))
+    host.json(&format!("service install gateway --no-backups --config-file {config}"))
 }
 
 #[test]
 fn install_is_idempotent_and_uninstall_keeps_the_data() -> Result<()> {
     let host = ServiceHost::staged(Artifacts::from_environment()?)?;
-    let install_with =
-        |config: &str| host.run(&format!("service install gateway --config-file {}", host.write("a.toml", config)?));
+    let install_with = |config: &str| {
+        host.run(&format!("service install gateway --no-backups --config-file {}", host.write("a.toml", config)?))
+    };
     install_with("\ngateway_listen = 1")?.expect_error("a.toml:2: unknown key \"gateway_listen\"; did you mean")?;
     ensure!(!host.path("/").exists(), "an invalid configuration created files");
     let confinement = install_gateway(&host)?["confinement"].take();

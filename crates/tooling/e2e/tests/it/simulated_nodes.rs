@@ -138,7 +138,7 @@ mod long {
         request(&store, "PUT", "0")?;
         assert_eq!(read_number(&start_store(&env.kubectl("fork")?, "in-fork", "data")?)?, last);
 
-        let mut restored = TestEnv::without_server(e2e::Artifacts::from_environment()?, &[])?;
+        let mut restored = TestEnv::without_server(e2e::Artifacts::from_environment()?, &["--max-local-nodes=4"])?;
         restored.set_mode(Mode::InProcess)?;
         let key = env.directory().join("state/encryption.key");
         restored.run(&["admin", "restore", &backup, &format!("--encryption-key-file={}", key.display()), "--drill"])?;

@@ -1,5 +1,6 @@
 //! The commands for a backup repository. They use the running server, or read the repository directly with `--from`.
 
+use super::secret::{self, RecoveredKeys};
 use super::{INCOMPLETE_EXIT_CODE, warn_of};
 use crate::arguments::backup::{BackupCommand, RepositoryFlags};
 use crate::commands::transfer::TransferClient;
@@ -17,16 +18,27 @@ use serde_json::{Value, from_value, json};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-/// Opens the repository of `--from` for reading. Returns `None` without that flag.
-pub(super) fn open(flags: &RepositoryFlags) -> Result<Option<Repository>> {
+const NO_SECRET: &str = "--from needs the recovery secret on standard input, or the server's key file with \
+                         --encryption-key-file";
+
+/// Opens the repository of `--from` for reading. Returns `None` without that flag. Without a key file, it reads the
+/// recovery secret, and also returns the keys that it opens.
+pub(super) async fn open(flags: &RepositoryFlags) -> Result<Option<(Repository, Option<RecoveredKeys>)>> {
     let Some(location) = flags.location()? else { return Ok(None) };
-    let key_file = flags.encryption_key_file.as_deref();
-    let key_file =
-        key_file.context("--from needs a copy of the server's key file; pass it with --encryption-key-file")?;
-    let scratch = Disk { state_dir: std::env::temp_dir(), min_free_bytes: 0, shutdown: runtime::Shutdown::new() };
-    let keys = server_base::encryption::read_keys(key_file)?;
-    scratch.shutdown.trigger_on_signals().context("cannot handle signals")?;
-    Ok(Some(Repository::open(&location, keys, scratch)?.read_only()))
+    let shutdown = runtime::Shutdown::new();
+    let scratch = Disk { state_dir: std::env::temp_dir(), min_free_bytes: 0, shutdown: shutdown.clone() };
+    let repository = Repository::open(&location, Vec::new(), scratch)?.read_only();
+    let (keys, recovered) = match &flags.encryption_key_file {
+        Some(key_file) => (server_base::encryption::read_keys(key_file)?, None),
+        None => {
+            let secret = secret::read(NO_SECRET)?;
+            let key_file = secret.recover_key_file(&repository).await?;
+            let recovered = RecoveredKeys { secret, key_file };
+            (recovered.keys()?, Some(recovered))
+        }
+    };
+    shutdown.trigger_on_signals().context("cannot handle signals")?;
+    Ok(Some((repository.with_keys(keys), recovered)))
 }
 
 /// Runs a subcommand of `admin backup`.
@@ -38,6 +50,7 @@ pub(super) async fn run(paths: &Paths, output: Format, command: BackupCommand) -
         }
         BackupCommand::List { moments, repository } => list(paths, output, &repository, moments).await,
         BackupCommand::Verify(flags) => verify(paths, output, &flags).await,
+        BackupCommand::Secret(command) => secret::run(paths, output, command).await.map(|()| ExitCode::SUCCESS),
         BackupCommand::Usage => super::usage::run(paths, output).await,
         BackupCommand::Promote => {
             let response = call(paths, "promoting the server", Method::POST, "backups/promote", &[]).await?;
@@ -86,22 +99,15 @@ async fn create(paths: &Paths, output: Format, parameters: &[(&str, &str)]) -> R
     (fields["repository"], fields["uploadedBytes"]) = (repository.into(), uploaded_bytes.into());
     output.print(&fields, || {
         let adjective = if info.omissions.is_empty() { "" } else { "incomplete " };
-        format!(
-            "took the {adjective}backup {} into {repository}, and uploaded {}\n\
-             It is encrypted with the server's key {}, which it does not contain.\n\
-             Keep a copy of the key file somewhere else: `admin restore` needs it.",
-            info.id,
-            mebibytes(uploaded_bytes),
-            info.key_id
-        )
+        format!("took the {adjective}backup {} into {repository}, and uploaded {}", info.id, mebibytes(uploaded_bytes))
     })?;
     warn_of(&info.omissions);
     Ok(if info.omissions.is_empty() { ExitCode::SUCCESS } else { INCOMPLETE_EXIT_CODE.into() })
 }
 
 async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags, lists_moments: bool) -> Result<ExitCode> {
-    let mut response = match open(flags)? {
-        Some(repository) => {
+    let mut response = match open(flags).await? {
+        Some((repository, _)) => {
             let moments = if lists_moments { Some(repository.moments().await?) } else { None };
             json!({
                 "repository": repository.to_string(), "listing": repository.list().await?,
@@ -197,7 +203,7 @@ fn row(info: &BackupInfo, is_damaged: bool, server_note: Option<&str>) -> Vec<St
     let notes = [
         is_damaged.then_some("damaged"),
         (!info.omissions.is_empty()).then_some("incomplete"),
-        info.is_temporary.then_some("undoes a restore"),
+        info.is_temporary.then_some(if info.replaced_cluster.is_some() { "undoes a restore" } else { "temporary" }),
         server_note,
     ];
     vec![
@@ -213,8 +219,8 @@ fn row(info: &BackupInfo, is_damaged: bool, server_note: Option<&str>) -> Vec<St
 
 async fn verify(paths: &Paths, output: Format, flags: &RepositoryFlags) -> Result<ExitCode> {
     const ACTIVITY: &str = "verifying the backups";
-    let verification: Verification = match open(flags)? {
-        Some(repository) => {
+    let verification: Verification = match open(flags).await? {
+        Some((repository, _)) => {
             let _status = StatusLine::start(ACTIVITY);
             repository.verify().await?
         }

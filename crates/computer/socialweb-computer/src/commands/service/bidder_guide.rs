@@ -2,7 +2,7 @@
 
 use crate::arguments::service::InstallOptions;
 use crate::commands::answers::Answers;
-use crate::commands::{bidder, guest_image};
+use crate::commands::{bidder, guest_image, terminal};
 use crate::paths::Paths;
 use crate::serve::service::flags;
 use anyhow::{Context, Result, anyhow};
@@ -14,7 +14,6 @@ use host::{Installation, ServerKind, ServiceLayout};
 use market::trust::Change;
 use microvm::GuestImage;
 use std::ffi::OsStr;
-use std::io::IsTerminal;
 use std::path::Path;
 
 const GUEST_IMAGE_DIRECTORY: &str = "var/lib/socialweb-computer/guest-image";
@@ -43,8 +42,7 @@ fn join_setting(text: &str) -> Result<Setting> {
 /// Returns whether to ask questions. Without `--guided`, that is only where the command would otherwise fail.
 pub(super) fn is_wanted(options: &InstallOptions, layout: &ServiceLayout, settings: &[Setting]) -> bool {
     let has_config = options.config_file.is_some() || layout.config_file().exists() || !settings.is_empty();
-    let has_terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-    layout.id.kind() == ServerKind::Bidder && (options.guided || has_terminal && !has_config)
+    layout.id.kind() == ServerKind::Bidder && (options.guided || terminal::is_present() && !has_config)
 }
 
 /// Installs the bidder. Returns the installation, and whether the server was started or restarted.

@@ -15,9 +15,22 @@ use api::Workspace;
 use api::account::{owning_account, workspace_path};
 use atproto::AtIdentifier;
 use controller_runtime::{Client, ListOptions};
-use gateway_protocol::{ClusterBackup, RestoredCluster};
+use gateway_protocol::{ClusterBackup, INTERRUPTED_RESTORE_ANNOTATION, INTERRUPTION_LIFETIME, RestoredCluster};
 use jiff::SignedDuration;
 use serde_json::json;
+
+/// Returns the line of `cluster get` about a restore in place that has not taken effect.
+pub(super) fn describe_interrupted_restore(cluster: &api::Cluster) -> Option<String> {
+    let started_at = cluster.metadata.annotations.as_ref()?.get(INTERRUPTED_RESTORE_ANNOTATION)?;
+    let started_at: jiff::Timestamp = started_at.parse().ok()?;
+    if jiff::Timestamp::now().duration_since(started_at) >= INTERRUPTION_LIFETIME {
+        return None;
+    }
+    Some(format!(
+        "restore:          the restore of {started_at:.0} was interrupted, and the cluster has its earlier content; \
+         repeat the command"
+    ))
+}
 
 /// The account that `--account` names.
 struct Account {

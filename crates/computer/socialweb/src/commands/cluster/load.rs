@@ -106,7 +106,7 @@ impl LocalImage {
                 let target = format!("{LOADED_IMAGE_PREFIX}{short_name}:{}", loaded_image_tag(cluster, &id));
                 push_archive(&session.login, archive, &target, DefaultTag::Latest, None, &mut Progress::new()).await
             }
-            Backend::Local(_) => program::local_server()?.import_image(&paths.state()?, archive, &short_name, None),
+            Backend::Local(_) => program::local_server()?.import_permanent_image(&paths.state()?, archive, &short_name),
         };
         let uploaded = uploaded.with_context(|| format!("cannot upload {name}"))?;
         let names: Vec<String> = aliases.iter().chain([&name]).flat_map(spellings).collect();

@@ -58,7 +58,7 @@ impl DefaultTag {
     fn for_manifest(self, digest: &Digest) -> String {
         match self {
             Self::Latest => "latest".to_owned(),
-            Self::OfDeployment => format!("deploy-{:.12}", digest.hex()),
+            Self::OfDeployment => registry_protocol::deployment_tag(digest),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use durable_files::{ignore_not_found, parent_directory};
 use oci::{Error, IoContext};
 
-use super::{Imported, WRITE_CONTEXT, files};
+use super::{Imported, Index, WRITE_CONTEXT, files};
 
 impl Imported {
     /// Adds the local images to those in `shared`, and links to it. A name that `shared` already has keeps its image.
@@ -35,7 +35,7 @@ impl Imported {
     }
 
     fn copy_to(&self, shared: &Self) -> Result<(), Error> {
-        let images = self.images()?;
+        let Index { images, temporary, .. } = self.read_index()?;
         if images.is_empty() {
             return Ok(());
         }
@@ -48,6 +48,9 @@ impl Imported {
             }
             if !target.exists() {
                 copy_file(&source, &target).context(WRITE_CONTEXT)?;
+            }
+            if temporary.contains(&name) {
+                index.temporary.insert(name.clone());
             }
             index.images.insert(name, image);
         }

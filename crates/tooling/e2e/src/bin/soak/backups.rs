@@ -25,9 +25,10 @@ pub(crate) fn check_and_restore(
         let leader = &deployment.replicas[deployment.leader()];
         // Only a successful backup resolves the failure of an earlier one, and none is scheduled.
         leader.back_up()?;
+        let secret = if deployment.has_other_gateway { None } else { Some(replace_secret(deployment, leader)?) };
         require_healthy_backups(deployment, leader)?;
         let state_dir = tempfile::tempdir_in(&deployment.directory)?;
-        let report = restore(deployment, leader, state_dir.path())?;
+        let report = restore(deployment, leader, state_dir.path(), secret.as_deref())?;
         ensure!(report["omissions"] == json!([]), Violation(format!("an incomplete restore has succeeded: {report}")));
         let restored = list_config_maps(state_dir.path())?;
         for application in applications {
@@ -40,13 +41,21 @@ pub(crate) fn check_and_restore(
     })
 }
 
+/// Creates and confirms a new recovery secret.
+fn replace_secret(deployment: &Deployment, host: &Host) -> Result<String> {
+    let secret = Cli::run_command(deployment.command_on(host).args(["admin", "backup", "secret", "create"]))?.ok()?;
+    let mut confirm = deployment.command_on(host);
+    Cli::run_command_with_input(confirm.args(["admin", "backup", "secret", "confirm"]), secret.as_bytes())?.ok()?;
+    Ok(secret)
+}
+
 /// Ignores the other checks, such as those of public DNS records.
 fn require_healthy_backups(deployment: &Deployment, host: &Host) -> Result<()> {
     let output = Cli::run_command(deployment.command_on(host).args(["doctor", "-o=json"]))?;
     let mut report: Value =
         serde_json::from_str(&output.output).with_context(|| format!("it has printed {output:?}"))?;
     let mut findings: Vec<Value> = serde_json::from_value(report["findings"].take())?;
-    findings.retain(|finding| finding["check"] == "backups");
+    findings.retain(|finding| finding["check"] == "backups" || finding["check"] == "recovery-key");
     ensure!(!findings.is_empty(), "`doctor` has not checked the backups: {}", output.output);
     for finding in findings {
         ensure!(finding["severity"] != "error" && finding["unknown"] != true, "`doctor` reports {finding}");
@@ -55,12 +64,15 @@ fn require_healthy_backups(deployment: &Deployment, host: &Host) -> Result<()> {
 }
 
 /// Names no backup, so that the command also fails if the servers' restarts have left unrelated histories.
-fn restore(deployment: &Deployment, host: &Host, state_dir: &Path) -> Result<Value> {
+fn restore(deployment: &Deployment, host: &Host, state_dir: &Path, secret: Option<&str>) -> Result<Value> {
     let mut command = deployment.command_on(host);
     command.args(["admin", "restore", "--drill", "-o=json", "--state"]).arg(state_dir);
     command.arg("--from").arg(&deployment.repository.path);
-    command.arg("--encryption-key-file").arg(deployment.directory.join("key"));
-    Ok(serde_json::from_str(&Cli::run_command(&mut command)?.ok()?)?)
+    if secret.is_none() {
+        command.arg("--encryption-key-file").arg(deployment.directory.join("key"));
+    }
+    let output = Cli::run_command_with_input(&mut command, secret.unwrap_or_default().as_bytes())?;
+    Ok(serde_json::from_str(&output.ok()?)?)
 }
 
 fn list_config_maps(state_dir: &Path) -> Result<BTreeSet<String>> {

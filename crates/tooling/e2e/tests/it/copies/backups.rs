@@ -63,7 +63,7 @@ mod long {
         until("the original to keep writing", WAIT_TIMEOUT, || Ok(counter(&kubectl, "writer", "b")? > after_backup))?;
         fs::copy(env.directory().join("state/encryption.key"), &key)?;
         let key_flag = format!("--encryption-key-file={key}");
-        expect_error(env.run(&["admin", "restore", &backup, &key_flag]), "is not empty")?;
+        expect_error(env.run(&["admin", "restore", "--replace", &backup, &key_flag]), "is not empty")?;
         env.run(&["admin", "restore", &backup, &key_flag, "--verify-only"])?;
         env.run(&["cluster", "delete", "app"])?;
 
@@ -76,17 +76,17 @@ mod long {
         altered[bytes.len() / 2] ^= 1;
         for (content, expected) in [(&bytes[..bytes.len() - 1], "is truncated"), (&altered[..], "is damaged")] {
             fs::write(&damaged, content)?;
-            expect_error(restored.run(&["admin", "restore", &damaged, &key_flag]), expected)?;
+            expect_error(restored.run(&["admin", "restore", "--replace", &damaged, &key_flag]), expected)?;
         }
         env.run(&["admin", "key", "generate", &other_key])?;
         expect_error(
-            restored.run(&["admin", "restore", &backup, "--encryption-key-file", &other_key]),
+            restored.run(&["admin", "restore", "--replace", &backup, "--encryption-key-file", &other_key]),
             "encrypted with the key",
         )?;
-        expect_error(restored.run(&["admin", "restore", &backup]), "--encryption-key-file")?;
+        expect_error(restored.run(&["admin", "restore", "--replace", &backup]), "--encryption-key-file")?;
         ensure!(!state.exists(), "a refused restore left files");
 
-        restored.run(&["admin", "restore", &backup, &key_flag])?;
+        restored.run(&["admin", "restore", "--replace", &backup, &key_flag])?;
         ensure!(restored.run(&["admin", "image", "list"])?.contains("busybox"), "the imported image is missing");
         restored.start()?;
         let address = |env: &TestEnv| fs::read_to_string(env.directory().join("state/address"));

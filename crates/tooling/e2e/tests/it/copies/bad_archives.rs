@@ -126,7 +126,7 @@ fn an_invalid_archive_is_rejected_with_its_cause_and_leaves_nothing() -> Result<
     let bytes = fs::read(&path)?;
     fs::write(&path, &bytes[..bytes.len() - 1])?;
     expect_error(env.run(&["cluster", "import", &path, "rejected"]), "truncated")?;
-    expect_error(env.run(&["admin", "restore", &path]), "use `cluster import`")?;
+    expect_error(env.run(&["admin", "restore", "--replace", &path]), "use `cluster import`")?;
     assert_eq!(traces(&env, "rejected")?, [""; 0]);
     env.teardown()
 }

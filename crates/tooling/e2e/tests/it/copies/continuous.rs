@@ -64,7 +64,7 @@ pub(super) fn restore_server(original: &TestEnv, flags: &[&str]) -> Result<(Test
     let restored = TestEnv::without_server(Artifacts::from_environment()?, &[])?;
     let key = original.directory().join("state/encryption.key");
     let key_flag = format!("--encryption-key-file={}", key.display());
-    let report = restored.run(&[&["admin", "restore", "-o=json", &key_flag], flags].concat())?;
+    let report = restored.run(&[&["admin", "restore", "--replace", "-o=json", &key_flag], flags].concat())?;
     fs::copy(key, restored.directory().join("state/encryption.key"))?;
     Ok((restored, serde_json::from_str(&report)?))
 }

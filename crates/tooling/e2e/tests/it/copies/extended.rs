@@ -62,11 +62,11 @@ fn a_fork_and_a_backup_in_s3_of_postgresql_have_its_rows() -> Result<()> {
     let _old_port = std::net::TcpListener::bind(address.trim());
     ensure!(!state.exists(), "the state directory remains");
 
-    let restore = ["admin", "restore", "--from", &repository, &endpoint, &credentials, &key];
+    let restore = ["admin", "restore", "--replace", "--from", &repository, &endpoint, &credentials, &key];
     let wrong_file = other_host.path().join("wrong");
     fs::write(&wrong_file, "aws_access_key_id = hunter2-id\naws_secret_access_key = hunter2-secret")?;
     let wrong = format!("--backup-s3-credentials-file={}", wrong_file.display());
-    let refusal = restored.run(&["admin", "restore", "--from", &repository, &endpoint, &wrong, &key]);
+    let refusal = restored.run(&["admin", "restore", "--replace", "--from", &repository, &endpoint, &wrong, &key]);
     let refusal = refusal.err().context("wrong credentials were accepted")?.to_string();
     ensure!(refusal.contains("403") && !refusal.contains("hunter2"), "{refusal}");
     expect_error(restored.run(&restore), "cannot be restored: a part of clusters/fork-")?;

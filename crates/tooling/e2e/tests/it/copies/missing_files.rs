@@ -268,11 +268,14 @@ mod long {
         let from = format!("--from={}", fixture.backup_disk.path().join("repository").display());
         let key = format!("--encryption-key-file={}", file(env, "state/encryption.key"));
         let copy = TestEnv::without_server(Artifacts::from_environment()?, &[])?;
-        expect_error(copy.run(&["admin", "restore", &from, &key]), &format!("Pass `--backup {}`", good[1]))?;
+        expect_error(
+            copy.run(&["admin", "restore", "--replace", &from, &key]),
+            &format!("Pass `--backup {}`", good[1]),
+        )?;
         let verify = |backup: &str| copy.run(&["admin", "restore", &from, &key, "--verify-only", "--backup", backup]);
         verify(&good[1])?;
         expect_error(verify("latest"), "the backup lacks")?;
-        copy.run(&["admin", "restore", &from, &key, "--backup=latest"])?;
+        copy.run(&["admin", "restore", "--replace", &from, &key, "--backup=latest"])?;
         copy.discard()?;
 
         // The mount would hide a new volume, and bring a deleted one back.

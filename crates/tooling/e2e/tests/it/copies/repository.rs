@@ -49,7 +49,8 @@ fn a_backup_omits_the_volumes_of_a_cluster_that_is_restored_in_place_meanwhile()
 
     // The backup that undoes a restore makes no other expire.
     let complete = fixture.back_up()?;
-    let temporary = fixture.block_on(fixture.repository.create(fixture.source.clone().temporary("app"), SERVER))?;
+    let temporary =
+        fixture.block_on(fixture.repository.create(fixture.source.clone().temporary(Some("app")), SERVER))?;
     fixture.prune(keep_last(1))?;
     assert_eq!(ids(&fixture.list()?.backups), ids([&complete, &temporary]));
     Ok(())

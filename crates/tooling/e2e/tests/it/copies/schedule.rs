@@ -117,9 +117,15 @@ mod long {
         let mut copy = TestEnv::without_server(Artifacts::from_environment()?, &copy_flags)?;
         copy.set_mode(Mode::InProcess)?;
         expect_error(copy.run(&["admin", "backup", "list", &from]), "--encryption-key-file")?;
-        expect_error(copy.run(&["admin", "restore", &from, &key]), "--skip-damaged")?;
-        expect_error(copy.run(&["admin", "restore", &format!("{from}-typo"), &key]), "the repository has no backups")?;
-        expect_error(copy.run(&["admin", "restore", "s3://bucket", &key]), "pass a repository with --from")?;
+        expect_error(copy.run(&["admin", "restore", "--replace", &from, &key]), "--skip-damaged")?;
+        expect_error(
+            copy.run(&["admin", "restore", "--replace", &format!("{from}-typo"), &key]),
+            "the repository has no backups",
+        )?;
+        expect_error(
+            copy.run(&["admin", "restore", "--replace", "s3://bucket", &key]),
+            "pass a repository with --from",
+        )?;
         let mut partial = TestEnv::without_server(Artifacts::from_environment()?, &copy_flags)?;
         partial.set_mode(Mode::InProcess)?;
         let report = partial.run(&["admin", "restore", &from, &key, "--skip-damaged", "--drill", "-o=json"])?;
@@ -147,7 +153,7 @@ mod long {
         assert_eq!(backup_ids(&partial)?, original);
         partial.teardown()?;
 
-        copy.run(&["admin", "restore", &from, &key, "--backup", &id])?;
+        copy.run(&["admin", "restore", "--replace", &from, &key, "--backup", &id])?;
         let restored = only_file(&copy.directory().join("state").join(&volumes), &[])?;
         ensure!(fs::read(restored)? == fs::read(volume)?, "the repaired volume differs");
         ensure!(has_acme_secret(&copy)?, "the replacement lacks the ACME account");

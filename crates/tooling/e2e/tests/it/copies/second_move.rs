@@ -91,7 +91,7 @@ fn lose(env: &TestEnv) -> Result<()> {
 fn restore(env: &TestEnv, original: &TestEnv, from: &[String]) -> Result<Kubectl> {
     let key_file = original.directory().join("state/encryption.key");
     let key = format!("--encryption-key-file={}", key_file.display());
-    let mut arguments = vec!["admin", "restore", key.as_str()];
+    let mut arguments = vec!["admin", "restore", "--replace", key.as_str()];
     arguments.extend(borrowed(from));
     env.run(&arguments)?;
     fs::copy(key_file, env.directory().join("state/encryption.key"))?;

@@ -135,7 +135,7 @@ mod long {
             let mut restored = e2e::TestEnv::without_server(e2e::Artifacts::from_environment()?, &[&key_flag])?;
             let backup = restored.directory().join("server.backup").display().to_string();
             env.run(&["admin", "backup", &backup]).expect("the backup succeeds");
-            restored.run(&["admin", "restore", &backup, &key_flag]).expect("every backup can be restored");
+            restored.run(&["admin", "restore", "--replace", &backup, &key_flag]).expect("every backup can be restored");
             restored.set_mode(Mode::ChildProcess)?;
             let started_at = Instant::now();
             restored.start()?;

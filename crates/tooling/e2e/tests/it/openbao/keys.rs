@@ -1,6 +1,8 @@
 //! Wrapping the store's key file with OpenBao's transit engine.
 
 use super::*;
+use crate::copies::recovery::{run_with_input, set_up_secret};
+use crate::copies::restores::{BackupDirectory, back_up};
 use e2e::Artifacts;
 
 /// Starts a server that has a Secret, and returns the content of its plain key file.
@@ -100,5 +102,30 @@ mod long {
         env.start()?;
         check_secret(&env)?;
         env.teardown()
+    }
+
+    #[test]
+    fn the_recovery_secret_restores_a_server_whose_key_service_is_lost() -> Result<()> {
+        let (mut env, _) = start()?;
+        let bao = OpenBao::start_with_tls()?;
+        let flags = approle_flags(&bao)?;
+        bao.cli.run("secrets enable transit")?;
+        bao.cli.run("write -f transit/keys/socialweb")?;
+        env.run(&[&["admin", "key", "wrap", "--transit-key=transit/socialweb"], &as_strs(&flags)[..]].concat())?;
+        env.stop()?;
+        let repository = BackupDirectory::new()?;
+        env.set_flags(&["--no-prepare", "--backup-interval=0", &repository.flag()]);
+        env.start()?;
+        let secret = set_up_secret(&env)?;
+        back_up(&env)?;
+        env.discard()?;
+        drop(bao);
+
+        let restored = TestEnv::without_server(Artifacts::from_environment()?, &["--no-prepare"])?;
+        let from = format!("--from={}", repository.path().display());
+        run_with_input(&restored, &["admin", "restore", "--replace", &from], &secret)?.ok()?;
+        restored.start()?;
+        check_secret(&restored)?;
+        restored.teardown()
     }
 }

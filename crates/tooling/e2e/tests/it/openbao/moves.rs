@@ -50,7 +50,7 @@ mod long {
         let (backup, key_flag) = (backup.to_string_lossy(), format!("--encryption-key-file={}", key.display()));
         gateway.env.run(&["admin", "backup", &backup])?;
         let restored = new_env()?;
-        restored.run(&["admin", "restore", &backup, &key_flag])?;
+        restored.run(&["admin", "restore", "--replace", &backup, &key_flag])?;
         expect_failure(&restored, "serve", &with(&remote, &key_flag), "holds the secrets of another server");
         let restored = restart(restored, std::slice::from_ref(&key_flag))?;
         assert!(is_signed_in(&restored, &session)?);
@@ -68,7 +68,7 @@ mod long {
         until("the HostProcess", WAIT_TIMEOUT, || Ok(!root.names(&["hostprocesses"])?.is_empty()))?;
         let (backup, restored) = (format!("{backup}-2"), new_env()?);
         gateway.env.run(&["admin", "backup", &backup])?;
-        restored.run(&["admin", "restore", &backup, &key_flag])?;
+        restored.run(&["admin", "restore", "--replace", &backup, &key_flag])?;
         let restored = restart(restored, &[key_flag])?;
         let root = restored.env.root_kubectl();
         until("the removal of the restored HostProcess", WAIT_TIMEOUT, || {

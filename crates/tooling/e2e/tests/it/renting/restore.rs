@@ -47,7 +47,7 @@ mod long {
         market.gateway.call(&market.session, "releaseVm", &json!({"name": "vm"}))?;
         until("the deletion of the request", WAIT_TIMEOUT, || Ok(market.tenant.records(VM_COLLECTION)?.is_empty()))?;
 
-        let copy = restore(&market, &[])?;
+        let copy = restore(&market, &["--replace"])?;
         copy.start()?;
         let copy = GatewayEnv::connect(copy)?;
         copy.call(&login, "deleteOtherSessions", &json!({}))?;

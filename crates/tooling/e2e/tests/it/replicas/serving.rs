@@ -203,7 +203,7 @@ mod long {
         let row = b"a row on another host";
         ensure!(image.windows(row.len()).any(|window| window == row), "the fork's volume lacks the row");
 
-        other.run(&["admin", "image", "remove", e2e::IMAGE])?;
+        other.run(&["admin", "image", "remove", "--force", e2e::IMAGE])?;
         ensure!(
             !fleet.replicas[owner].env.run(&["admin", "image", "list"])?.contains("busybox"),
             "the images are not shared"

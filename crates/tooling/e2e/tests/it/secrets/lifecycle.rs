@@ -95,7 +95,7 @@ fn copies_have_the_vault_and_a_deletion_removes_it() -> Result<()> {
     let key_flag = format!("--encryption-key-file={key}");
     let mut restored = TestEnv::without_server(Artifacts::from_environment()?, &[&key_flag])?;
     restored.set_mode(Mode::InProcess)?;
-    restored.run(&["admin", "restore", &backup, &key_flag])?;
+    restored.run(&["admin", "restore", "--replace", &backup, &key_flag])?;
     restored.start()?;
     assert_eq!(content(&restored, "source")?, original);
     restored.teardown()?;

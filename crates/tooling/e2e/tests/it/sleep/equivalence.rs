@@ -80,7 +80,7 @@ fn record_transcript(pause: Pause) -> Result<Vec<String>> {
     record("after a rollout", sites::get_versions(&kubectl)?);
 
     kubectl.run_ok(&["delete", "secret", sites::PULL_SECRET])?;
-    env.run(&["admin", "image", "remove", sites::IMPORTED_IMAGE])?;
+    env.run(&["admin", "image", "remove", "--force", sites::IMPORTED_IMAGE])?;
     pause_cluster(&env, pause)?;
     record("front end", get(&front_end, "/cgi-bin/front?second")?);
     record("without the secret and the import", sites::get_versions(&kubectl)?);

@@ -50,7 +50,7 @@ fn expect_account(host: &ServiceHost, role: &str) -> Result<()> {
 }
 
 fn install_and_upgrade(host: &ServiceHost) -> Result<()> {
-    let installed = host.json("service install gateway")?;
+    let installed = host.json("service install gateway --no-backups")?;
     println!("installed: {installed}");
     let first = digest(&installed["current"])?;
     ensure!(

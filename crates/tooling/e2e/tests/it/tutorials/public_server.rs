@@ -1,15 +1,16 @@
 //! Follows the tutorial of a public server on a simulated internet.
 //!
-//! The hub has the DNS server, the certificate authority, the reference PDS and the user's computer. The server has one
+//! The hub has the DNS server, the certificate authority, the reference PDS, the bucket and the user's computer.
+//! The server has one
 //! address and admits only TCP 80 and 443. The bidder's host admits no connection.
 
 use super::{check_output, code_blocks};
 use anyhow::{Context, Result, ensure};
-use e2e::hosts::{HUB_IP, Hub, with_hub};
+use e2e::hosts::{HUB_IP, Host, Hub, with_hub};
 use e2e::interop::{ReferenceNetwork, run_script};
 use e2e::service::ServiceHost;
 use e2e::stores::Certificates;
-use e2e::{Artifacts, IMAGE, Named, Pebble, PebbleOptions, Streaming, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, IMAGE, Named, Pebble, PebbleOptions, S3Server, Streaming, WAIT_TIMEOUT, until};
 use serde_json::json;
 use std::collections::VecDeque;
 use std::fs;
@@ -24,6 +25,9 @@ const DOMAIN: &str = "k8s.example.internal";
 const PDS_HOST: &str = "pds.atproto.internal";
 const OWN_DOMAIN: &str = "shop.example.org";
 const GATEWAY_STATE: &str = "/var/lib/socialweb-computer/gateway";
+const CONFIG_DIRECTORY: &str = "/etc/socialweb-computer";
+const RENTING_SECTION: &str = "Optional: run the nodes on another machine";
+const RESTORE_SECTION: &str = "If the server is lost";
 const USER: &str = "account1.test";
 const BIDDER: &str = "bidder1.test";
 /// Longer than the `--timeout` of the tutorial's commands.
@@ -34,6 +38,7 @@ struct Internet {
     dns: Named,
     pebble: Pebble,
     atproto: ReferenceNetwork,
+    s3: S3Server,
 }
 
 impl Internet {
@@ -52,7 +57,39 @@ impl Internet {
         for account in &atproto.accounts {
             dns.set(&format!("_atproto.{}", account.handle), "TXT", &[&format!("did={}", account.did)])?;
         }
-        Ok(Self { dns, pebble, atproto })
+        Ok(Self { dns, pebble, atproto, s3: S3Server::start_on(HUB_IP)? })
+    }
+
+    fn point_domain_at(&self, server: &Host) -> Result<()> {
+        for name in [DOMAIN.to_owned(), format!("*.{DOMAIN}")] {
+            self.dns.set(&name, "A", &[&server.ip.to_string()])?;
+        }
+        Ok(())
+    }
+
+    /// Fills in the reader's bucket, and moves the paths of a step into the directory that stands for the server's `/`.
+    fn adapt(&self, step: &Step, installation: &ServiceHost) -> Step {
+        step.replace("BUCKET", S3Server::BUCKET)
+            .replace("https://s3.example.com", &self.s3.endpoint())
+            .replace("KEY_ID", S3Server::ACCESS_KEY_ID)
+            .replace("SECRET_KEY", S3Server::SECRET_ACCESS_KEY)
+            .replace(CONFIG_DIRECTORY, &installation.path(CONFIG_DIRECTORY).to_string_lossy())
+            .replace(GATEWAY_STATE, &installation.state("gateway").to_string_lossy())
+    }
+
+    /// The flags of `service install gateway` that replace the public services and the downloads.
+    fn gateway_flags(&self, installation: &ServiceHost) -> Result<String> {
+        let artifacts = Artifacts::from_environment()?;
+        Ok(format!(
+            "{} --cache={} --agent={} --acme-directory={} --acme-ca-file={} {} {}",
+            root_flag(installation),
+            crate::service::shared_cache()?.display(),
+            artifacts.agent.display(),
+            self.pebble.directory_url(),
+            self.pebble.ca_file().display(),
+            self.atproto_flags(),
+            self.link_flag(),
+        ))
     }
 
     /// The flags that replace the public PLC directory, and allow the private addresses of this network.
@@ -64,6 +101,10 @@ impl Internet {
     fn link_flag(&self) -> String {
         format!("--link-relay-ca={}", self.pebble.roots_file().display())
     }
+}
+
+fn root_flag(installation: &ServiceHost) -> String {
+    format!("--root={}", installation.path("/").display())
 }
 
 fn finish(process: Streaming) -> Result<String> {
@@ -120,11 +161,14 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(home: &Path, program: &Path, kubectl: &Path) -> Result<Self> {
+    /// The reader leaves out the section with the heading `skipped`.
+    fn new(home: &Path, program: &Path, kubectl: &Path, skipped: &str) -> Result<Self> {
         fs::create_dir(home.join("bin"))?;
         symlink(program, home.join("bin/socialweb-computer"))?;
         symlink(kubectl, home.join("bin/kubectl"))?;
-        let page = PAGE
+        let sections: Vec<&str> = PAGE.split("\n## ").filter(|section| !section.starts_with(skipped)).collect();
+        let page = sections
+            .join("\n## ")
             .replace("k8s.example.com", DOMAIN)
             .replace("you.example.com", USER)
             .replace("host.example.com", BIDDER)
@@ -159,6 +203,13 @@ impl Reader {
         Ok(output)
     }
 
+    /// Like [`Self::run`], and pastes a line when the command asks for it.
+    fn run_and_paste(&self, step: &Step, launcher: &[String], line: &str) -> Result<()> {
+        let mut process = self.start(step, launcher)?;
+        process.write_stdin(&format!("{line}\n"))?;
+        check_output(&step.0, &finish(process).with_context(|| step.script().to_owned())?)
+    }
+
     /// Runs the next step on the user's computer.
     fn run_next(&mut self, command: &str) -> Result<String> {
         let step = self.next(command)?;
@@ -186,6 +237,60 @@ fn approve_in_browser(reader: &Reader, script: &str, link: &str, handle: &str) -
         "screenshots": format!("{}/console/public-server", env!("CARGO_TARGET_TMPDIR")),
     });
     run_script(script, &input).map(drop)
+}
+
+/// The steps on the server that the reader may have to repeat.
+struct ServerSteps {
+    credentials: Step,
+    install: Step,
+    doctor: Step,
+}
+
+/// Follows the steps up to a passing `doctor`. Also returns the recovery secret.
+fn install_gateway(
+    reader: &mut Reader,
+    internet: &Internet,
+    installation: &ServiceHost,
+    server: &Host,
+    flags: &str,
+) -> Result<(ServerSteps, String)> {
+    let on_server = server.launcher();
+    internet.point_domain_at(server)?;
+    let credentials = reader.next("s3-credentials")?;
+    reader.run(&internet.adapt(&credentials, installation), &on_server)?;
+    let install = reader.next("service install gateway")?;
+    let image = Artifacts::from_environment()?.image;
+    let flags = format!("{} --image={} {flags}", internet.gateway_flags(installation)?, image.display());
+    let step = internet.adapt(&install, installation).with_flags(&flags);
+    // The command asks for the secret only on a terminal.
+    let script = reader.home.join("install.sh");
+    fs::write(&script, step.script())?;
+    let on_terminal = Step::of(&format!("script --quiet --return -c 'bash {}' /dev/null", script.display()));
+    let mut process = reader.start(&on_terminal, &on_server)?;
+    let secret_start = "AGE-SECRET-KEY-1";
+    let secret = format!("{secret_start}{}", process.wait_for_rest_of_line(secret_start, STEP_TIMEOUT)?.trim());
+    process.wait_for_output("Recovery secret:", WAIT_TIMEOUT)?;
+    process.write_stdin(&format!("{secret}\n"))?;
+    check_output(&step.0, &finish(process)?)?;
+    let doctor = reader.next("doctor")?;
+    reader.repeat(&doctor.with_flags(&root_flag(installation)), &on_server)?;
+    Ok((ServerSteps { credentials, install, doctor }, secret))
+}
+
+/// Follows the section on the reader's own domain, and returns its last step.
+fn use_own_domain(reader: &mut Reader, internet: &Internet, server: &Host) -> Result<Step> {
+    internet.dns.set(OWN_DOMAIN, "A", &[&server.ip.to_string()])?;
+    reader.run_next("kubectl create ingress")?;
+    let pending = reader.next("cluster get")?;
+    let cluster = reader.repeat(&pending, &[])?;
+    let value = cluster.split_once("with the value ").and_then(|(_, rest)| rest.split(')').next());
+    let record = format!("\"{}\"", value.context("`cluster get` shows no TXT record")?);
+    internet.dns.set(&format!("_socialweb-challenge.{OWN_DOMAIN}"), "TXT", &[&record])?;
+    let verified = reader.next("cluster get")?;
+    reader.repeat(&verified, &[])?;
+    let visit = reader.next("curl")?;
+    reader.run(&visit, &[])?;
+    Ok(visit)
 }
 
 /// Runs `login`, and approves it in Chromium.
@@ -232,28 +337,11 @@ mod long {
             let (artifacts, home) = (Artifacts::from_environment()?, tempfile::tempdir()?);
             let internet = Internet::start(hub, home.path())?;
             let (server, bidder_host) = (hub.add_public_host(1, &[80, 443])?, hub.add_host(2)?);
-            let (server_ip, on_server) = (server.ip.to_string(), server.launcher());
+            let on_server = server.launcher();
             let installation = ServiceHost::staged(artifacts.clone())?;
-            let mut reader = Reader::new(home.path(), installation.program(), &artifacts.kubectl)?;
-
-            for name in [DOMAIN.to_owned(), format!("*.{DOMAIN}")] {
-                internet.dns.set(&name, "A", &[&server_ip])?;
-            }
-            let root_flag = format!("--root={}", installation.path("/").display());
-            let install = reader.next("service install gateway")?.with_flags(&format!(
-                "{root_flag} --cache={} --agent={} --image={} --acme-directory={} --acme-ca-file={} {} {} \
-                 --atproto-relay",
-                crate::service::shared_cache()?.display(),
-                artifacts.agent.display(),
-                artifacts.image.display(),
-                internet.pebble.directory_url(),
-                internet.pebble.ca_file().display(),
-                internet.atproto_flags(),
-                internet.link_flag(),
-            ));
-            reader.run(&install, &on_server)?;
-            let doctor = reader.next("doctor")?.with_flags(&root_flag);
-            reader.repeat(&doctor, &on_server)?;
+            let root_flag = root_flag(&installation);
+            let mut reader = Reader::new(home.path(), installation.program(), &artifacts.kubectl, RESTORE_SECTION)?;
+            let (steps, _) = install_gateway(&mut reader, &internet, &installation, &server, "--atproto-relay")?;
 
             sign_in(&mut reader)?;
             reader.run_next("cluster create")?;
@@ -281,21 +369,60 @@ mod long {
             ensure!(installation.processes("bidder", "VM")?.len() == 1, "the bidder does not run the node");
             reader.run_next("curl")?;
 
-            internet.dns.set(OWN_DOMAIN, "A", &[&server_ip])?;
-            reader.run_next("kubectl create ingress")?;
-            let pending = reader.next("cluster get")?;
-            let cluster = reader.repeat(&pending, &[])?;
-            let value = cluster.split_once("with the value ").and_then(|(_, rest)| rest.split(')').next());
-            let record = format!("\"{}\"", value.context("`cluster get` shows no TXT record")?);
-            internet.dns.set(&format!("_socialweb-challenge.{OWN_DOMAIN}"), "TXT", &[&record])?;
-            let verified = reader.next("cluster get")?;
-            reader.repeat(&verified, &[])?;
-            reader.run_next("curl")?;
-            eprintln!("{}", reader.run(&doctor, &on_server)?);
+            use_own_domain(&mut reader, &internet, &server)?;
+            eprintln!("{}", reader.run(&steps.doctor.with_flags(&root_flag), &on_server)?);
 
             reader.run_next("cluster delete")?;
             ensure!(reader.steps.is_empty(), "the tutorial has further steps");
             until("the release of the VM", WAIT_TIMEOUT, || Ok(installation.processes("bidder", "VM")?.is_empty()))
+        })
+    }
+
+    #[test]
+    fn a_lost_server_returns_on_another_host_from_the_bucket_and_the_recovery_secret() -> Result<()> {
+        with_hub(|hub| {
+            let artifacts = Artifacts::from_environment()?;
+            let home = tempfile::tempdir()?;
+            let internet = Internet::start(hub, home.path())?;
+            let lost_server = hub.add_public_host(1, &[80, 443])?;
+            let lost = ServiceHost::staged(artifacts.clone())?;
+            let mut reader = Reader::new(home.path(), lost.program(), &artifacts.kubectl, RENTING_SECTION)?;
+            let (steps, secret) = install_gateway(&mut reader, &internet, &lost, &lost_server, "")?;
+            sign_in(&mut reader)?;
+            reader.run_next("cluster create")?;
+            reader.run_next("kubectl create deployment")?;
+            reader.run_next("curl")?;
+            let visit = use_own_domain(&mut reader, &internet, &lost_server)?;
+
+            let written_at = jiff::Timestamp::now();
+            let list = Step::of(&format!("socialweb-computer admin backup list -o json --state {GATEWAY_STATE}"));
+            until("the continuous backup", WAIT_TIMEOUT, || {
+                let listing = reader.run(&internet.adapt(&list, &lost), &lost_server.launcher())?;
+                let listing: serde_json::Value = serde_json::from_str(&listing)?;
+                Ok(serde_json::from_value::<Option<jiff::Timestamp>>(listing["completeUntil"].clone())?
+                    > Some(written_at))
+            })?;
+            lost.lose()?;
+            lost_server.disconnect()?;
+
+            let server = hub.add_public_host(2, &[80, 443])?;
+            let on_server = server.launcher();
+            let installation = ServiceHost::staged_in_place(artifacts)?;
+            internet.point_domain_at(&server)?;
+            internet.dns.set(OWN_DOMAIN, "A", &[&server.ip.to_string()])?;
+            reader.run(&internet.adapt(&steps.credentials, &installation), &on_server)?;
+            let restore = internet.adapt(&reader.next("admin restore")?, &installation);
+            reader.run_and_paste(&restore, &on_server, &secret)?;
+            // Without --image, the application's image comes from the backup too.
+            let install = internet.adapt(&steps.install, &installation);
+            finish(reader.start(&install.with_flags(&internet.gateway_flags(&installation)?), &on_server)?)?;
+            reader.repeat(&steps.doctor.with_flags(&root_flag(&installation)), &on_server)?;
+            reader.run_next("kubectl rollout status")?;
+            reader.repeat(&visit, &[])?;
+
+            reader.run_next("cluster delete")?;
+            ensure!(reader.steps.is_empty(), "the tutorial has further steps");
+            Ok(())
         })
     }
 }

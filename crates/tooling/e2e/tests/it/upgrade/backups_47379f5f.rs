@@ -43,7 +43,9 @@ fn the_backups_restore_and_their_server_continues_in_the_repository() -> Result<
     let check_restore = |source: &[&str], steps: &[&str]| {
         let mut restored = TestEnv::without_server(Artifacts::from_environment()?, &[])?;
         restored.set_mode(Mode::InProcess)?;
-        restored.run(&[&["admin", "restore", &format!("--encryption-key-file={}", key.display())], source].concat())?;
+        restored.run(
+            &[&["admin", "restore", "--replace", &format!("--encryption-key-file={}", key.display())], source].concat(),
+        )?;
         fs::copy(&key, restored.directory().join("state/encryption.key"))?;
         restored.start()?;
         check_cluster(&restored, "shop", steps)?;

@@ -216,7 +216,7 @@ mod long {
         let (original, state) = (env.directory().join("original"), env.directory().join("state"));
         unpack_state(&original)?;
         let key_flag = format!("--encryption-key-file={}", original.join("encryption.key").display());
-        env.run(&["admin", "restore", &format!("{FIXTURES}/server.backup"), &key_flag])?;
+        env.run(&["admin", "restore", "--replace", &format!("{FIXTURES}/server.backup"), &key_flag])?;
         fs::copy(original.join("encryption.key"), state.join("encryption.key"))?;
         env.start()?;
         check_server(&env)?;

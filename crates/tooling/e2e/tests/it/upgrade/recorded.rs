@@ -51,7 +51,7 @@ fn restore(unpacked: &Path, source: &[&str]) -> Result<TestEnv> {
     let key = unpacked.join("state/encryption.key");
     let key_flag = format!("--encryption-key-file={}", key.display());
     let restored = stopped_env()?;
-    restored.run(&[&["admin", "restore", key_flag.as_str()], source].concat())?;
+    restored.run(&[&["admin", "restore", "--replace", key_flag.as_str()], source].concat())?;
     fs::copy(&key, restored.directory().join("state/encryption.key"))?;
     Ok(restored)
 }

@@ -42,6 +42,13 @@ pub(super) struct Restored {
     pub(super) is_delayed: bool,
 }
 
+/// What the operator has kept off the host.
+#[derive(Clone, Copy)]
+pub(super) enum Keys<'a> {
+    File(&'a Path),
+    RecoverySecret(&'a str),
+}
+
 pub(super) struct Host {
     env: TestEnv,
     pub(super) log: Log,
@@ -110,6 +117,11 @@ impl Host {
         self.env.start()
     }
 
+    /// Creates and confirms a recovery secret.
+    pub(super) fn set_up_secret(&self) -> Result<String> {
+        crate::copies::recovery::set_up_secret(&self.env)
+    }
+
     pub(super) fn stop(&self) -> Result<()> {
         self.env.stop()
     }
@@ -142,16 +154,28 @@ impl Host {
     }
 
     /// Runs `admin restore` on this empty host. Returns `None` if the command fails.
-    pub(super) fn restore(&self, repository: &Path, key_file: &Path, flags: &[&str]) -> Result<Option<Restored>> {
+    pub(super) fn restore(&self, repository: &Path, keys: Keys<'_>, flags: &[&str]) -> Result<Option<Restored>> {
         let from = format!("--from={}", repository.display());
-        let key = format!("--encryption-key-file={}", key_file.display());
-        let output = self.run(&[&["admin", "restore", "-o=json", &from, &key], flags].concat())?;
+        let purpose: &[&str] = if flags.contains(&"--drill") { &[] } else { &["--replace"] };
+        let arguments = [&["admin", "restore", "-o=json", &from], purpose, flags].concat();
+        let mut command = self.command(&arguments)?;
+        let mut input = "";
+        match keys {
+            Keys::File(file) => {
+                command.arg("--encryption-key-file").arg(file);
+            }
+            Keys::RecoverySecret(secret) => input = secret,
+        }
+        let output = Cli::run_command_with_input(&mut command, input.as_bytes())?;
+        self.log.add(&format!("  {}: {} {}", arguments.join(" "), output.status, output.errors.trim()));
         if !output.status.success() {
             return Ok(None);
         }
         let report: Value = serde_json::from_str(&output.output)?;
         ensure!(report["omissions"].as_array().is_some_and(Vec::is_empty), "an incomplete restore succeeded: {report}");
-        fs::copy(key_file, self.key_file())?;
+        if let Keys::File(file) = keys {
+            fs::copy(file, self.key_file())?;
+        }
         let state =
             state::read_stored(&self.state_dir()).with_context(|| format!("cannot read the restored {report}"))?;
         self.log.add(&format!("    {} has {state:?}", report["id"]));

@@ -4,7 +4,7 @@ use super::Outcome;
 use super::bucket::Bucket;
 use super::doctor::{self, Verdict};
 use super::history::History;
-use super::host::{Host, Restored};
+use super::host::{Host, Keys, Restored};
 use anyhow::{Context, Result, bail, ensure};
 use e2e::gateway::string;
 use serde_json::Value;
@@ -22,6 +22,7 @@ pub(super) struct Invariants {
     pub(super) history: History,
     pub(super) outcomes: Vec<Outcome>,
     pub(super) is_continuous: bool,
+    pub(super) recovery_secret: String,
     last_good_backup: Option<GoodBackup>,
     /// A copy of the key file from before the last rotation.
     outdated_key: Option<PathBuf>,
@@ -29,9 +30,17 @@ pub(super) struct Invariants {
 }
 
 impl Invariants {
-    pub(super) fn new(history: History, is_continuous: bool) -> Result<Self> {
+    pub(super) fn new(history: History, is_continuous: bool, recovery_secret: String) -> Result<Self> {
         let directory = tempfile::tempdir()?;
-        Ok(Self { history, outcomes: Vec::new(), is_continuous, last_good_backup: None, outdated_key: None, directory })
+        Ok(Self {
+            history,
+            outcomes: Vec::new(),
+            is_continuous,
+            recovery_secret,
+            last_good_backup: None,
+            outdated_key: None,
+            directory,
+        })
     }
 
     pub(super) fn last_good_backup(&self) -> Option<&str> {
@@ -63,7 +72,7 @@ impl Invariants {
         let verdict = doctor::run(host, self.is_continuous)?;
         let snapshot = bucket.snapshot()?;
         let repository = snapshot.path();
-        let position = self.restore(host, repository, &host.key_file(), &[])?;
+        let position = self.restore(host, repository, Keys::RecoverySecret(&self.recovery_secret), &[])?;
         if position.is_none() {
             self.outcomes.push(Outcome::RestoreRefused);
         }
@@ -82,7 +91,7 @@ impl Invariants {
         let position = position.context("`doctor` passes, but the restore fails")?;
         ensure!(position >= required, "`doctor` passes, but the restore lacks writes from before {complete_until}");
         if let Some(key_file) = &self.outdated_key
-            && let Some(outdated) = self.restore(host, repository, key_file, &[])?
+            && let Some(outdated) = self.restore(host, repository, Keys::File(key_file), &[])?
         {
             ensure!(outdated >= required, "a restore with an outdated key has succeeded with an outdated state");
         }
@@ -90,9 +99,9 @@ impl Invariants {
     }
 
     /// Restores onto a host that never starts. Returns the position of its state, or `None` if the command fails.
-    fn restore(&self, current: &Host, repository: &Path, key_file: &Path, flags: &[&str]) -> Result<Option<usize>> {
+    fn restore(&self, current: &Host, repository: &Path, keys: Keys<'_>, flags: &[&str]) -> Result<Option<usize>> {
         let host = Host::new(&current.log, current.clock_offset)?;
-        let restored = host.restore(repository, key_file, flags)?;
+        let restored = host.restore(repository, keys, flags)?;
         host.discard()?;
         restored.map(|restored| self.require_existed(&restored)).transpose()
     }
@@ -109,7 +118,7 @@ impl Invariants {
                 continue;
             }
             let id = string(&backup["id"])?;
-            if let Some(position) = self.restore(host, repository, &key_file, &["--backup", &id])?
+            if let Some(position) = self.restore(host, repository, Keys::File(&key_file), &["--backup", &id])?
                 && position >= required
             {
                 self.last_good_backup = Some(GoodBackup { id, position });

@@ -4,7 +4,7 @@ use super::Outcome;
 use super::bucket::Bucket;
 use super::doctor::{self, Verdict};
 use super::history::History;
-use super::host::{Host, Log, Restored};
+use super::host::{Host, Keys, Log, Restored};
 use super::invariants::Invariants;
 use super::scenario::{Action, NewHost, Scenario, Source, Step};
 use super::state::{CLUSTER, Data, State};
@@ -80,13 +80,14 @@ impl Sequence {
         let mut host = Host::new(log, 0)?;
         let now = host.now();
         host.start(&flags)?;
+        let recovery_secret = host.set_up_secret()?;
         Ok(Self {
             host,
             replaced: None,
             second_servers: Vec::new(),
             bucket,
             flags,
-            invariants: Invariants::new(History::new(now), scenario.window.is_some())?,
+            invariants: Invariants::new(History::new(now), scenario.window.is_some(), recovery_secret)?,
             last_write: 0,
             expected_records: 0,
             latest_time: now,
@@ -224,7 +225,8 @@ impl Sequence {
     fn start_restored(&self, clock_offset: i64, flags: &[&str]) -> Result<Option<(Host, State)>> {
         let mut host = Host::new(&self.host.log, clock_offset)?;
         let snapshot = self.bucket.snapshot()?;
-        let Some(restored) = host.restore(snapshot.path(), &self.host.key_file(), flags)? else {
+        let keys = Keys::RecoverySecret(&self.invariants.recovery_secret);
+        let Some(restored) = host.restore(snapshot.path(), keys, flags)? else {
             host.discard()?;
             return Ok(None);
         };

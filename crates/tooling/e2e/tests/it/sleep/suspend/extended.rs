@@ -274,7 +274,7 @@ fn copies_hold_the_volume_and_a_changed_volume_or_a_deleted_node_starts_cold() -
 
     let key_flag = format!("--encryption-key-file={}", env.directory().join("state/encryption.key").display());
     let restored = TestEnv::without_server(Artifacts::from_environment()?, &[&key_flag])?;
-    restored.run(&["admin", "restore", &backup, &key_flag])?;
+    restored.run(&["admin", "restore", "--replace", &backup, &key_flag])?;
     restored.start()?;
     restored.run(&["cluster", "wake", CLUSTER])?;
     let restored_kubectl = restored.kubectl(CLUSTER)?;

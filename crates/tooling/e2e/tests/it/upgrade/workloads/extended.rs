@@ -40,7 +40,13 @@ fn start_successor(artifacts: &Artifacts, directory: &Path, flags: &[String]) ->
     let key = env.directory().join("state/encryption.key");
     let predecessor_key = predecessor.directory().join("state/encryption.key");
     let from = format!("--from={}", directory.join("repository").display());
-    env.run(&["admin", "restore", &from, &format!("--encryption-key-file={}", predecessor_key.display())])?;
+    env.run(&[
+        "admin",
+        "restore",
+        "--replace",
+        &from,
+        &format!("--encryption-key-file={}", predecessor_key.display()),
+    ])?;
     fs::copy(predecessor_key, key)?;
     predecessor.teardown()?;
     env.start()?;

@@ -1,0 +1,69 @@
+//! Tests of the imported images that go when nothing needs them, and of their return from a backup.
+
+use std::fs;
+use std::time::SystemTime;
+
+use images::Pins;
+
+use crate::fixtures::{docker_archive, layer};
+use crate::host::TestHost;
+
+fn import_temporary(host: &TestHost, name: &str, file: &str) -> Pins {
+    let archive = host.path("temporary.tar");
+    fs::write(&archive, docker_archive(&[], &[&layer(file, 1)])).unwrap();
+    host.store.import_temporary(&archive, name).unwrap().1
+}
+
+fn remove_all_unpinned(host: &TestHost) -> Vec<String> {
+    host.store.remove_unpinned(&host.store.unpinned_temporary().unwrap()).unwrap()
+}
+
+#[test]
+fn a_temporary_image_goes_unless_it_is_pinned_or_the_operator_has_imported_it() {
+    let host = TestHost::new(&[]);
+    host.import(&docker_archive(&["localhost/before:1"], &[&layer("before", 1)])).unwrap();
+    for name in ["before", "after", "unused"] {
+        import_temporary(&host, &format!("localhost/{name}:1"), name);
+    }
+    host.import(&docker_archive(&["localhost/after:1"], &[&layer("after", 1)])).unwrap();
+    let pins = import_temporary(&host, "localhost/pinned:1", "pinned");
+    assert_eq!(remove_all_unpinned(&host), ["localhost/unused:1"]);
+    drop(pins);
+    assert_eq!(remove_all_unpinned(&host), ["localhost/pinned:1"]);
+    assert_eq!(host.image_names(), ["localhost/after:1", "localhost/before:1"]);
+    assert_eq!(host.files("imported", ".erofs").len(), 2);
+}
+
+#[test]
+fn an_image_that_is_deployed_again_during_the_search_stays() {
+    let host = TestHost::new(&[]);
+    import_temporary(&host, "localhost/app:1", "a");
+    fs::File::open(&host.files("imported", ".erofs")[0]).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    let candidates = host.store.unpinned_temporary().unwrap();
+    assert_eq!(candidates.len(), 1);
+    import_temporary(&host, "localhost/app:1", "a");
+    assert_eq!(host.store.remove_unpinned(&candidates).unwrap(), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_removed_image_returns_only_with_its_file_and_is_temporary_again() {
+    let host = TestHost::new(&[]);
+    import_temporary(&host, "localhost/app:1", "a");
+    let index = fs::read(&host.files("imported", "index")[0]).unwrap();
+    let content = fs::read(&host.files("imported", ".erofs")[0]).unwrap();
+    let references = ["localhost/app:1".to_owned(), "nginx".to_owned()];
+    assert_eq!(host.store.not_imported(&references).unwrap(), ["nginx"]);
+    remove_all_unpinned(&host);
+    assert_eq!(host.store.not_imported(&references).unwrap(), references);
+
+    let without_file = host.store.recover(&index, &references).unwrap().finish();
+    assert!(matches!(without_file, Err(images::Error::NotFound { .. })));
+    let mut recovery = host.store.recover(&index, &references).unwrap();
+    assert!(recovery.start_file("index.json", 1).is_err());
+    recovery.start_file(recovery.files().first().unwrap(), content.len() as u64).unwrap();
+    recovery.write(0, &content).unwrap();
+    assert_eq!(recovery.finish().unwrap(), 1);
+    assert_eq!(fs::read(&host.files("imported", ".erofs")[0]).unwrap(), content);
+    assert_eq!(host.store.unpinned_temporary().unwrap().len(), 1);
+    assert!(host.attach("a", "localhost/app:1").await.is_some());
+}

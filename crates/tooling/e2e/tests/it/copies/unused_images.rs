@@ -1,0 +1,51 @@
+//! The images that `deploy` imports go when nothing needs them, and return with a cluster from a backup.
+
+use super::expect_error;
+use super::restores::{BackupDirectory, back_up};
+use anyhow::{Context, Result, ensure};
+use e2e::gateway::string;
+use e2e::ingress::LISTEN_FLAG;
+use e2e::{Mode, TestEnv, WAIT_TIMEOUT, archive_with_script, until};
+use serde_json::Value;
+
+/// It looks like a name of `deploy`.
+const OPERATORS_IMAGE: &str = "localhost/tool:0123456789ab";
+
+fn local_images(env: &TestEnv) -> Result<Vec<String>> {
+    let images: Vec<Value> = serde_json::from_str(&env.run(&["admin", "image", "list", "-o=json"])?)?;
+    let mut names = images.iter().map(|image| string(&image["name"])).collect::<Result<Vec<_>>>()?;
+    names.retain(|name| name.starts_with("localhost/") && name != e2e::IMAGE);
+    Ok(names)
+}
+
+#[test]
+fn a_deployed_image_stays_for_its_releases_and_returns_from_a_backup() -> Result<()> {
+    let directory = BackupDirectory::new()?;
+    let flags = [&directory.flag(), "--backup-interval=0", LISTEN_FLAG];
+    let env = TestEnv::with_mode(Mode::ChildProcess, &flags)?;
+    let archive = |script: &str| anyhow::Ok(archive_with_script(env.directory(), script)?.display().to_string());
+    env.run(&["admin", "image", "import", &archive("tool")?, "--name", OPERATORS_IMAGE])?;
+    for (name, script) in [("shop", "first"), ("shop", "second"), ("blog", "only")] {
+        env.run(&["deploy", &archive(script)?, "--name", name, "--port", "80", "--no-wait"])?;
+    }
+    let all = local_images(&env)?;
+    ensure!(all.len() == 4, "{all:?}");
+    let blog_image = all.iter().find(|name| name.contains("blog")).context("no image of the blog")?;
+    let backup = back_up(&env)?;
+
+    expect_error(env.run(&["admin", "image", "remove", blog_image]), "is needed by the Deployment blog")?;
+    env.stop()?;
+    expect_error(env.run(&["admin", "image", "remove", blog_image]), "is needed by the Deployment blog")?;
+    env.start()?;
+
+    env.run(&["cluster", "delete", "blog"])?;
+    until("the removal of the blog's image", WAIT_TIMEOUT, || Ok(!local_images(&env)?.contains(blog_image)))?;
+    assert_eq!(local_images(&env)?, all[1..]);
+    env.run(&["cluster", "restore", "blog", "--in-place", "--backup", &backup])?;
+    assert_eq!(local_images(&env)?, all);
+
+    env.run(&["admin", "image", "remove", "--force", blog_image])?;
+    env.run(&["admin", "image", "remove", OPERATORS_IMAGE])?;
+    env.root_kubectl().run_ok(&["delete", "clusters", "--all"])?;
+    env.teardown()
+}
