@@ -308,6 +308,7 @@ impl Core {
         self.transfers.start_backup_schedule(tasks);
         self.transfers.start_cleanup(&self.peers, tasks);
         self.transfers.start_sweep_of_deleted(tasks);
+        self.transfers.start_image_cleanup(tasks);
         self.acme.start_orders(&self.peers, tasks);
         application.finish_startup();
         self.phases.set_started(Phase::Leader, &self.checks, tasks);

@@ -1,13 +1,13 @@
 //! The archive of a deleted cluster: the Cluster object, its objects as the store had them, and its vault.
 
-use crate::{Transfers, secrets};
+use crate::{Transfers, needed_images, secrets};
 use api::Cluster;
 use apimachinery::status::ApiError;
 use apiserver::registry::ClusterContent;
 use backup::Error;
 use backup::archive::{Kind, Reader, Record, Writer};
 use durable_files::AtomicFile;
-use image_registry::workloads::{KINDS, all_image_names};
+use image_registry::workloads::KINDS;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,8 +82,7 @@ impl Content {
             let (path, json) = object?;
             let is_workload = KINDS.iter().any(|(resource, _)| path.starts_with(&format!("{resource}/")));
             if is_workload && let Ok(object) = serde_json::from_slice::<Value>(&json) {
-                names.extend(all_image_names(&object).into_iter().map(str::to_owned));
-                names.extend(deploy::pinned_image(&object));
+                names.extend(needed_images::of_object(&object));
             }
         }
         Ok(names.into_iter().collect())
