@@ -125,22 +125,14 @@ async function createAndRevokeHeaderSecret(page: Page): Promise<void> {
   await waitForResponse("/", "was revoked", { [name]: value });
 }
 
-async function requirePrivatePreviews(page: Page): Promise<void> {
-  await link(page, "Members").click();
-  await button(page, "Require private previews").click();
-  await submitDialog(page, "Require");
-  await waitForText(card(page, "Previews"), "New previews must be private");
-
+async function checkForkDefaults(page: Page): Promise<void> {
   await page.goto("/#/clusters/shop");
   await openTab(page, "Settings");
   await button(page, "Fork").click();
   await field(page, "Name").fill("preview");
   assert.equal(await field(page, "Access").inputValue(), "private");
-  await field(page, "Access").selectOption("Public");
-  await waitForText(page.getByRole("dialog"), "This is a public copy");
-  await button(page, "Fork cluster").click();
-  await waitForText(page.getByRole("alert"), "requires that its forks");
-  await checkPage(page, "public-fork");
+  assert.equal(await page.getByLabel("Let the copy open outside connections").isChecked(), false);
+  await checkPage(page, "fork-defaults");
   await button(page, "Cancel").click();
 }
 
@@ -169,6 +161,6 @@ export async function managePrivateCluster(page: Page): Promise<void> {
   await editExceptions(page);
   await createAndRevokeShareLink(page);
   await createAndRevokeHeaderSecret(page);
-  await requirePrivatePreviews(page);
+  await checkForkDefaults(page);
   await createPrivateClusters(page);
 }

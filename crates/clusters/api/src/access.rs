@@ -17,7 +17,7 @@ use serde_json::Value;
 pub const MODE_ANNOTATION: &str = "access.socialweb.computer/mode";
 /// The `Cluster` annotation with its [`Rules`], as JSON. The API server adds it to a private cluster.
 pub const RULES_ANNOTATION: &str = "access.socialweb.computer/rules";
-/// The Workspace annotation that is `true` if the account's previews must be private.
+/// The Workspace annotation that is `true` if the account's new clusters with an expiry are private, as copies are.
 pub const PRIVATE_PREVIEWS_ANNOTATION: &str = "socialweb.computer/private-previews";
 
 /// The request header with a header secret or a visit token. The proxy removes it.

@@ -16,6 +16,7 @@ pub mod host_process;
 pub mod ingress;
 pub mod kcp;
 pub mod market;
+pub mod outbound;
 pub mod requests;
 mod resource;
 mod rules;
@@ -210,6 +211,9 @@ pub struct ClusterStatus {
     /// The public ports of the cluster's LoadBalancer Services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub load_balancers: Vec<ingress::LoadBalancerPort>,
+    /// The most recent outside destinations to which the cluster's nodes have blocked a connection, as `host:port`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked_destinations: Vec<String>,
     /// Present while the cluster is asleep or waking.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sleep: Option<sleep::SleepStatus>,

@@ -103,11 +103,11 @@ impl NodeClaimReconciler {
         let spec = &claim.spec;
         // The scaler may have created the claim after the deletion of its cluster listed the claims.
         let cluster = workspace.get::<Cluster>("", &spec.cluster_name).await?;
-        if !cluster.is_some_and(|cluster| accepts_claim(&cluster, claim)) {
+        let Some(cluster) = cluster.filter(|cluster| accepts_claim(cluster, claim)) else {
             let name = claim.metadata.name.as_deref().unwrap_or_default();
             workspace.delete::<NodeClaim>("", name, &DeleteOptions::of_uid(&id.0)).await?;
             return Ok(Action::Done);
-        }
+        };
         let lifetime = self.options.join_token_lifetime;
         let token = self.logical_clusters.issue_join_token(&spec.logical_cluster, &spec.node_name, lifetime).await?;
         let defaults = *self.defaults.borrow();
@@ -129,6 +129,7 @@ impl NodeClaimReconciler {
             labels,
             insecure_registries: self.options.insecure_registries.clone(),
             registry_mirrors: self.options.registry_mirrors.clone(),
+            blocks_outbound: cluster.blocks_outbound(),
         };
         let request = NodeRequest {
             id: id.clone(),
@@ -242,6 +243,10 @@ impl NodeClaimReconciler {
     /// If the machine is lost, marks its Node as not Ready immediately instead of waiting for the lease to expire.
     async fn monitor(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
         let MachineState::Lost { reason } = self.provider.observe(id).await else {
+            if self.ignores_outbound_setting(workspace, claim) {
+                let reason = "the node's agent is too old to block outbound connections";
+                return self.mark_failed(workspace, claim, false, reason).await;
+            }
             self.restore_provider_labels(claim).await;
             self.clear_suspended_condition(workspace, claim).await;
             let is_remote = claim.is_for_cloud() || claim.status.rental.is_some();
@@ -266,6 +271,12 @@ impl NodeClaimReconciler {
             }
         }
         self.mark_failed(workspace, claim, false, &format!("the machine was lost: {reason}")).await
+    }
+
+    fn ignores_outbound_setting(&self, workspace: &Client, claim: &NodeClaim) -> bool {
+        let cluster_key = ObjectKey::new(workspace.cluster_name().clone(), "", claim.spec.cluster_name.as_str());
+        let cluster_and_node = self.clusters.get(&cluster_key).zip(self.node(claim));
+        cluster_and_node.is_some_and(|(cluster, node)| crate::outbound::is_unenforced(&cluster, &node))
     }
 
     /// Makes a rented Node's labels match its claim. The API server sets them when the node registers, but a node that

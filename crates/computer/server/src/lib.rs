@@ -40,6 +40,7 @@ mod monitoring;
 mod node_hosts;
 mod node_services;
 mod node_suspension;
+mod outbound;
 mod pod_images;
 mod registries;
 mod relays;

@@ -20,6 +20,7 @@ pub(crate) struct NodeServices {
     pub(crate) volumes: Arc<dyn NodeService>,
     pub(crate) images: Arc<dyn NodeService>,
     pub(crate) mesh: Arc<dyn NodeService>,
+    pub(crate) outbound: Arc<dyn NodeService>,
     pub(crate) machine_index: MachineIndex,
     pub(crate) ownership: Ownership,
 }
@@ -60,6 +61,7 @@ impl NodeRequestHandler for NodeServiceRouter {
             node_api::volume::SERVICE => &services.volumes,
             oci::protocol::SERVICE => &services.images,
             node_api::mesh::SERVICE => &services.mesh,
+            node_api::outbound::SERVICE => &services.outbound,
             _ => return Err(ApiError::no_such_path()),
         };
         let machine = services.machine_index.get(cluster, node);

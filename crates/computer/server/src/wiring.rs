@@ -345,7 +345,8 @@ impl Core {
         controllers::run(&api.client, informers, options, tasks);
         api.server.observe_controllers(informers, tasks);
         let vaults = api.secrets.vaults.clone();
-        external_secrets::start(&api.client, informers, vaults, config.external_secrets.clone(), tasks);
+        let outbound = Arc::new(crate::outbound::StoredSetting(api.server.registry()));
+        external_secrets::start(&api.client, informers, vaults, outbound, config.external_secrets.clone(), tasks);
     }
 
     fn node_hosts(&self) -> NodeHosts {
@@ -393,6 +394,7 @@ impl Core {
             ),
             images: hosts.route_images(images.clone(), tasks),
             mesh: hosts.mesh_service(config.link.clone()),
+            outbound: Arc::new(clusters::OutboundService::start(&api.client, informers, tasks)),
             machine_index,
             ownership: self.ownership.clone(),
         });

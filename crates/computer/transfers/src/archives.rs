@@ -4,7 +4,7 @@
 //! works on them. The spool and the copies of an export's volumes count toward the account's storage limit.
 
 use super::admission::AccountPermit;
-use super::{Destination, Transfers, api_error, logical_cluster, secrets, settings, workspace_of};
+use super::{Destination, Protections, Transfers, api_error, logical_cluster, secrets, settings, workspace_of};
 use api::Cluster;
 use api::account::account_of;
 use apimachinery::status::ApiError;
@@ -110,11 +110,11 @@ impl Transfers {
                 Some(Record::Manifest(json)) if json.len() <= MAX_MANIFEST_BYTES => serde_json::from_slice(&json).ok(),
                 _ => None,
             };
-            let Manifest { base_uid, spec, private } =
+            let Manifest { base_uid, spec, .. } =
                 manifest.ok_or(Error::Damaged("it has no manifest")).map_err(api_error)?;
             let spec = filter(spec).map_err(ApiError::bad_request)?;
             let mut cluster = runtime.block_on(this.new_cluster(&destination, spec, &base_uid))?;
-            destination.configure(&mut cluster, private);
+            destination.configure(&mut cluster, Protections::COPY);
             let target = cluster.logical_cluster().to_owned();
             let _staging = this.staging.begin(&target);
             let result = this.import_records(reader, cluster, &permit, &runtime);

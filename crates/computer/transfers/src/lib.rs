@@ -15,6 +15,7 @@ mod admission;
 mod archives;
 mod attachments;
 pub mod backups;
+mod destination;
 mod missing_files;
 mod omissions;
 mod operator;
@@ -28,7 +29,6 @@ pub use attachments::NodeDisks;
 
 use crate::backups::{BackupConfig, Backups, DeletionSaver, LastMomentSaver, ReplacementGuard};
 use api::Cluster;
-use api::access::AccessMode;
 use api::account::{ROOT, account_of};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -37,6 +37,7 @@ use backup::repository::{Repository, Source};
 use backup::stream::ByteStream;
 use backup::volumes::{Limits, Volumes};
 use backup::{Disk, Error};
+use destination::{Destination, Protections};
 use gateway::CopyOptions;
 use runtime::TaskSet;
 use serde_json::{Map, Value};
@@ -50,37 +51,6 @@ use std::sync::Arc;
 use store::Revision;
 use stored_files::Inventory;
 use vault::clusters::ClusterVaults;
-
-/// The cluster that a fork, an import or a restore creates.
-struct Destination {
-    workspace: String,
-    name: String,
-    options: CopyOptions,
-}
-
-impl Destination {
-    /// The `spec` of the new Cluster.
-    fn spec(&self, mut settings: Map<String, Value>) -> Value {
-        settings.remove("running");
-        if self.options.stopped {
-            settings.insert("running".to_owned(), false.into());
-        }
-        settings.into()
-    }
-
-    /// Applies the other options. Of its source's access settings, a copy inherits only the mode.
-    fn configure(&self, cluster: &mut NewCluster, is_source_private: bool) {
-        if self.options.access.map_or(is_source_private, |mode| mode == AccessMode::Private) {
-            cluster.set_access_mode(AccessMode::Private);
-        }
-        if self.options.suspend_cron_jobs {
-            cluster.suspend_cron_jobs();
-        }
-        if let Some(time) = self.options.expires_at {
-            cluster.set_expiry(time);
-        }
-    }
-}
 
 /// Copies clusters. Clones share the same state.
 #[derive(Clone)]
@@ -213,7 +183,6 @@ impl Transfers {
     }
 
     async fn fork(&self, source: &Cluster, name: &str, options: CopyOptions) -> Result<Cluster, ApiError> {
-        let is_private = source.is_private();
         let (source, spec) = (logical_cluster(source)?.to_owned(), settings(source)?);
         let destination = Destination { workspace: workspace_of(&source).to_owned(), name: name.to_owned(), options };
         let permits = self.admission.admit_copy(&destination.workspace)?;
@@ -225,7 +194,7 @@ impl Transfers {
             let content = this.registry.read_cluster(&source).await?;
             let mut cluster = this.new_cluster(&destination, spec, content.base_uid()).await?;
             cluster.set_content(content);
-            destination.configure(&mut cluster, is_private);
+            destination.configure(&mut cluster, Protections::COPY);
             let target = cluster.logical_cluster().to_owned();
             let _staging = this.staging.begin(&target);
             secrets::require_available(&this.vaults, &target).await?;

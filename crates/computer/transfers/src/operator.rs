@@ -12,13 +12,14 @@
 //! | `missing-files`, `missing-files/...` | | | See [`crate::missing_files::serve`] |
 //! | `backups`, `backups/...` | | | See [`crate::backups::serve`] |
 //!
-//! `fork`, `import` and `restore` also take `access` and `suspendCronJobs`, and `fork` takes `expiresAt`.
+//! `fork`, `import` and `restore` also take `access`, `outbound` and `suspendCronJobs`, and `fork` takes `expiresAt`.
 
 use super::restore::{Requester, Restore, Selection};
 use super::{Destination, Transfers};
 use api::Cluster;
 use api::access::AccessMode;
 use api::account::{ROOT, is_account_id};
+use api::outbound::Outbound;
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::request::{RequestContext, RequestInfo};
@@ -86,6 +87,7 @@ impl ConnectHandler for Transfers {
                     name: optional("name"),
                     stopped: options.stopped,
                     access: options.access,
+                    outbound: options.outbound,
                     suspend_cron_jobs: options.suspend_cron_jobs,
                     allow_missing_volumes: is_set("allowMissingVolumes"),
                 };
@@ -121,10 +123,12 @@ impl Transfers {
 
 fn copy_options(info: &RequestInfo) -> Result<CopyOptions, ApiError> {
     let access = info.query("access").map(str::parse::<AccessMode>).transpose();
+    let outbound = info.query("outbound").map(str::parse::<Outbound>).transpose();
     Ok(CopyOptions {
+        outbound: outbound.map_err(|detail| ApiError::bad_request(format!("outbound {detail}")))?,
         access: access.map_err(|detail| ApiError::bad_request(format!("access {detail}")))?,
         stopped: info.query("stopped") == Some("true"),
-        suspend_cron_jobs: info.query("suspendCronJobs") == Some("true"),
+        suspend_cron_jobs: info.query("suspendCronJobs").map(|value| value != "false"),
         ..CopyOptions::default()
     })
 }

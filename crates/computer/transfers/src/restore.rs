@@ -16,7 +16,7 @@ mod settle;
 
 pub(super) use catalog::Selection;
 
-use super::{Destination, Transfers, api_error, secrets, settings, workspace_of};
+use super::{Destination, Protections, Transfers, api_error, secrets, settings, workspace_of};
 use api::Cluster;
 use apimachinery::status::ApiError;
 use apiserver::registry::{ClusterContent, NewCluster};
@@ -82,11 +82,18 @@ impl Restore {
         let options = CopyOptions {
             stopped: request.stopped,
             access: request.access,
+            outbound: request.outbound,
             suspend_cron_jobs: request.suspend_cron_jobs,
             ..CopyOptions::default()
         };
         let name = request.name.clone().unwrap_or_else(|| request.source.clone());
         Destination { workspace: self.workspace.clone(), name, options }
+    }
+
+    /// Whether the new cluster can run beside its source, because it has another name or workspace.
+    fn creates_copy(&self) -> bool {
+        let is_renamed = self.request.name.as_ref().is_some_and(|name| *name != self.request.source);
+        is_renamed || self.workspace != self.source_workspace
     }
 }
 
@@ -205,12 +212,14 @@ impl Transfers {
         restore: Restore,
     ) -> Result<Cluster, ApiError> {
         let runtime = Handle::current();
-        let has_become_private = self.has_become_private(repository, source, &restore)?;
+        let is_copy = restore.creates_copy();
+        let has_become_private = !is_copy && self.has_become_private(repository, source, &restore)?;
         let (object, content, data) = self.download(repository, source, &restore)?;
         let spec = (restore.filter)(settings(&object)?).map_err(ApiError::bad_request)?;
         let mut cluster = runtime.block_on(self.new_cluster(destination, spec, content.base_uid()))?;
         cluster.set_content(content);
-        destination.configure(&mut cluster, object.is_private() || has_become_private);
+        let defaults = if is_copy { Protections::COPY } else { Protections::of_returning(&object, has_become_private) };
+        destination.configure(&mut cluster, defaults);
         let _staging = self.staging.begin(cluster.logical_cluster());
         runtime.block_on(secrets::require_available(&self.vaults, cluster.logical_cluster()))?;
         self.fill_and_publish(cluster, data)

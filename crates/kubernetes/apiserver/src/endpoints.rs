@@ -199,7 +199,7 @@ impl Endpoints {
         let is_heartbeat = is_heartbeat(&context, &resource);
         let mut response = self.serve_resource(context, &cluster_record, &resource, attributes, request).await?;
         if is_heartbeat && let Some(tunnels) = &self.registry.options().nodes {
-            tunnels.reply_to_heartbeat(&cluster_record.name, &attributes.name, response.headers_mut());
+            tunnels.reply_to_heartbeat(&cluster_record, &attributes.name, response.headers_mut());
         }
         if reads_api_services && attributes.verb == "watch" {
             let prober = self.aggregator.probe_periodically(cluster_record);

@@ -45,6 +45,9 @@ pub struct Reply {
     pub interval_seconds: u64,
     /// Whether the server has an open tunnel to the node.
     pub has_tunnel: bool,
+    /// Whether the cluster's [outbound](crate::outbound) connections are blocked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub blocks_outbound: bool,
 }
 
 impl Reply {
@@ -113,6 +116,11 @@ impl Schedule {
         self.last.is_some()
     }
 
+    /// The [outbound](crate::outbound) setting in the reply to the last heartbeat.
+    pub fn blocks_outbound(&self) -> Option<bool> {
+        self.last.map(|(reply, _)| reply.blocks_outbound)
+    }
+
     /// Whether the server lacks the tunnel that was opened at `opened_at`. It may register a new one late.
     pub fn has_lost_tunnel(&self, opened_at: Instant) -> bool {
         self.last.is_some_and(|(reply, sent_at)| !reply.has_tunnel && sent_at >= opened_at + MIN_INTERVAL)
@@ -124,7 +132,7 @@ mod tests {
     use super::*;
 
     fn reply(interval_seconds: u64) -> Option<Reply> {
-        Some(Reply { interval_seconds, has_tunnel: true })
+        Some(Reply { interval_seconds, has_tunnel: true, blocks_outbound: false })
     }
 
     /// Returns the second and the Lease's duration of each heartbeat in two minutes. `server` replies by the second.

@@ -19,6 +19,7 @@ pub mod heartbeat;
 pub mod join_drive;
 pub mod kernel;
 pub mod mesh;
+pub mod outbound;
 pub mod peers;
 pub mod rented;
 pub mod revision;
@@ -71,6 +72,9 @@ pub struct BootConfig {
     /// `10.0.2.2:5000`.
     #[serde(default)]
     pub registry_mirrors: BTreeMap<String, String>,
+    /// Whether the node starts with [`outbound`] connections blocked. An agent that cannot block them rejects the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub blocks_outbound: bool,
 }
 
 /// The labels that every node has when it joins, besides those of its [`BootConfig`].

@@ -140,7 +140,7 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
     recorder.node_event(&node.config.node_name, &node_uid, "Starting", "Starting kubelet.");
     // The mesh is the encrypted network that carries Pod traffic to nodes on other hosts.
     tasks.spawn("mesh", crate::mesh::sync_task(node.client.clone(), &node.config, watched_node)?);
-    let (network, pod_networks) = network::start(&node, &mut tasks).await?;
+    let (network, pod_networks) = network::start(&node, runtime.options().cgroup_root.clone(), &mut tasks).await?;
     pods::start(
         &node,
         &mut tasks,

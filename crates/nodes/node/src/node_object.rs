@@ -88,9 +88,10 @@ impl Default for NodeOptions {
 pub(crate) fn build_node(config: &BootConfig, machine: &MachineInfo, options: &NodeOptions, now: &str) -> Value {
     let mut labels = node_api::node_labels(&config.node_name, Architecture::NATIVE);
     labels.extend(config.labels.clone());
+    let annotations = json!({node_api::outbound::SUPPORT_ANNOTATION: "true"});
     json!({
         "apiVersion": "v1", "kind": "Node",
-        "metadata": {"name": config.node_name, "labels": labels},
+        "metadata": {"name": config.node_name, "labels": labels, "annotations": annotations},
         "spec": {"podCIDR": config.pod_cidr, "podCIDRs": [config.pod_cidr]},
         "status": build_status(config, machine, options, now),
     })

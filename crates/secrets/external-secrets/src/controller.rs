@@ -7,10 +7,10 @@ mod rotation;
 mod stores;
 mod sync;
 
-use crate::Options;
 use crate::crds::{GROUP, PLURALS};
 use crate::objects::{ClusterSecretStore, ExternalSecret, Object, SecretStore};
 use crate::spec::{StoreKind, StoreRef};
+use crate::{Options, OutboundSetting};
 use controller_runtime::{
     Action, ApiKind, ApiResource, BoxError, Change, Client, ClientError, Controller, ControllerOptions, EventOptions,
     EventRecorder, Informers, ObjectKey, Queue, Store,
@@ -37,6 +37,7 @@ const MAX_DELAY: Duration = Duration::from_secs(30 * 86_400);
 struct Context {
     client: Client,
     vaults: ClusterVaults,
+    outbound: Arc<dyn OutboundSetting>,
     options: Options,
     recorder: EventRecorder,
     crds: Store<CustomResourceDefinition>,
@@ -49,7 +50,14 @@ struct Context {
 /// Starts the controllers. They stop when `tasks` shuts down.
 ///
 /// `client` must have access to all clusters. The caller starts `informers` afterwards.
-pub fn start(client: &Client, informers: &Informers, vaults: ClusterVaults, options: Options, tasks: &mut TaskSet) {
+pub fn start(
+    client: &Client,
+    informers: &Informers,
+    vaults: ClusterVaults,
+    outbound: Arc<dyn OutboundSetting>,
+    options: Options,
+    tasks: &mut TaskSet,
+) {
     let (external_secrets, secrets) = (informers.of::<ExternalSecret>(), informers.of::<Secret>());
     let (stores, cluster_stores) = (informers.of::<SecretStore>(), informers.of::<ClusterSecretStore>());
     let (crds, namespaces) = (informers.of::<CustomResourceDefinition>(), informers.of::<Namespace>());
@@ -87,6 +95,7 @@ pub fn start(client: &Client, informers: &Informers, vaults: ClusterVaults, opti
     let context = Arc::new(Context {
         client: client.clone(),
         vaults,
+        outbound,
         options,
         recorder: EventRecorder::start(client, "external-secrets", EventOptions::default(), tasks),
         crds: crds.store().clone(),

@@ -22,6 +22,7 @@ mod template;
 
 pub use controller::start;
 pub use crds::{crds, definitions};
+pub use provider::OutboundSetting;
 pub use roles::add_roles;
 
 use address_guard::Network;

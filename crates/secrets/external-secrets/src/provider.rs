@@ -48,16 +48,28 @@ pub(crate) trait Provider: Send {
     async fn close(&mut self) {}
 }
 
+/// Tells whether the server may connect to an outside vault for a cluster.
+#[async_trait]
+pub trait OutboundSetting: Send + Sync + 'static {
+    /// Whether a logical cluster blocks outbound connections.
+    async fn is_blocked(&self, cluster: &str) -> Result<bool, runtime::BoxError>;
+}
+
 /// Starts a session with the vault of a store, and logs in if necessary.
 pub(crate) async fn connect(
     spec: &VaultSpec,
     references: References<'_>,
     vaults: &ClusterVaults,
+    outbound: &dyn OutboundSetting,
     options: &Options,
 ) -> Result<Box<dyn Provider>, Failure> {
     if spec.is_cluster_vault() {
-        Ok(Box::new(cluster::ClusterVault::new(spec, references, vaults)?))
-    } else {
-        Ok(Box::new(remote::RemoteVault::connect(spec, references, options).await?))
+        return Ok(Box::new(cluster::ClusterVault::new(spec, references, vaults)?));
     }
+    let is_blocked = outbound.is_blocked(references.client.cluster_name()).await;
+    if is_blocked.map_err(|error| Failure::transient(runtime::error_chain(&*error)))? {
+        let server = http::parse_server(&spec.server)?.origin().ascii_serialization();
+        return Err(Failure::provider(api::outbound::blocked_message("NAME", &server)));
+    }
+    Ok(Box::new(remote::RemoteVault::connect(spec, references, options).await?))
 }

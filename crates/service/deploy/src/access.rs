@@ -12,9 +12,6 @@ use serde_json::json;
 
 const DEFAULT_LINK_LIFETIME_SECONDS: u32 = 7 * 86_400;
 const MAX_LIFETIME_SECONDS: u32 = 366 * 86_400;
-/// The annotation of a fork that `deploy` has not created, with the name of its source. Only the policy for previews
-/// reads it.
-pub const FORK_SOURCE_ANNOTATION: &str = "access.socialweb.computer/fork-source";
 
 /// The access settings of a cluster, without hashes and expired credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,18 +165,6 @@ pub async fn adopt_credential(workspace: &Client, cluster: &Cluster, id: &str) -
     write(workspace, cluster, None, &edit).await.map(drop)
 }
 
-/// Whether an account's policy for previews keeps a new or an existing cluster private.
-pub fn policy_applies(is_fork: bool, has_expiry: bool) -> bool {
-    is_fork || has_expiry
-}
-
-/// Returns [`policy_applies`] for an existing cluster.
-pub fn counts_as_preview(cluster: &Cluster) -> bool {
-    let has_source =
-        cluster.metadata.annotations.iter().any(|annotations| annotations.contains_key(FORK_SOURCE_ANNOTATION));
-    policy_applies(has_source || is_preview(cluster), cluster.expires_at().is_some())
-}
-
 /// Whether a cluster neither expires nor is a preview of `deploy`. Any other fork can serve production.
 pub fn is_permanent(cluster: &Cluster) -> bool {
     !is_preview(cluster) && cluster.expires_at().is_none()
@@ -195,18 +180,6 @@ pub fn closed_ports_warning(before: &Cluster, after: &Cluster) -> Option<String>
         "the LoadBalancers of a private cluster are closed; `cluster access update {} --load-balancers open` gives them \
          new ports",
         name_of(after)
-    ))
-}
-
-/// Returns the warning for a new copy of data that is public although its creator did not ask for that.
-pub fn copy_warning(copy: &Cluster, requested: Option<AccessMode>) -> Option<String> {
-    if copy.is_private() || requested.is_some() {
-        return None;
-    }
-    Some(format!(
-        "cluster {} is a public copy: all visitors can reach its data through its URLs and LoadBalancers. Pass \
-         --access private to require a sign-in, or --access public to accept this",
-        name_of(copy)
     ))
 }
 
@@ -307,19 +280,6 @@ mod tests {
             let error = create_credential(&root, cluster, &new).await.err().unwrap();
             assert!(error.to_string().contains(expected), "{error}");
         }
-    }
-
-    #[test]
-    fn the_policy_applies_to_a_plain_fork_but_not_to_an_import() {
-        let mut cluster = Cluster::default();
-        cluster.metadata.annotations = Some([(api::ingress::COPY_ANNOTATION.to_owned(), "true".to_owned())].into());
-        assert!(!counts_as_preview(&cluster));
-        cluster
-            .metadata
-            .annotations
-            .get_or_insert_default()
-            .insert(FORK_SOURCE_ANNOTATION.to_owned(), "shop".to_owned());
-        assert!(counts_as_preview(&cluster) && is_permanent(&cluster) && !is_preview(&cluster));
     }
 
     #[test]

@@ -2,10 +2,11 @@
 
 use crate::apply::SLEEP_AFTER_SECONDS;
 use crate::origin::{ORIGINS_ANNOTATION, Origin};
-use crate::{Error, name_of};
+use crate::{Error, isolation, name_of};
 use api::Cluster;
 use api::access::AccessMode;
 use api::expiry::EXPIRES_AT_ANNOTATION;
+use api::outbound::Outbound;
 use api::sleep::SleepMode;
 use controller_runtime::{Client, Patch};
 use jiff::{SignedDuration, Timestamp};
@@ -32,13 +33,16 @@ pub struct ClusterSettings {
     /// The directory of the run, if it deploys one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
-    /// The visitors that the cluster admits. By default, a fork has the access of its source. No run makes an existing
+    /// The visitors that the cluster admits. By default, a fork is private. No run makes an existing
     /// cluster public.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessMode>,
-    /// If the cluster is created as a fork, its CronJobs are suspended.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub suspend_cron_jobs: bool,
+    /// Whether a fork may open outside connections. By default, a new one may not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outbound: Option<Outbound>,
+    /// Whether the CronJobs of a fork are suspended. By default, those of a new one are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub suspend_cron_jobs: Option<bool>,
 }
 
 impl ClusterSettings {
@@ -64,8 +68,9 @@ impl ClusterSettings {
                  `cluster update {name} --access public` when the release works"
             )));
         }
-        if self.suspend_cron_jobs && self.fork_of.is_none() {
-            return Err(Error::Invalid("only a fork can start with suspended CronJobs; name its source".to_owned()));
+        if self.isolation() != isolation::Change::default() && self.fork_of.is_none() {
+            let message = "the settings for outbound connections and CronJobs need a fork; name its source";
+            return Err(Error::Invalid(message.to_owned()));
         }
         let Some(seconds) = self.expires_after_seconds else { return Ok(()) };
         if !(1..=MAX_LIFETIME_SECONDS).contains(&seconds) {
@@ -79,6 +84,12 @@ impl ClusterSettings {
             )));
         }
         Ok(())
+    }
+
+    /// The settings of a new fork. A later run applies only their [openings](isolation::Change::openings), so that a
+    /// pipeline does not undo those of the owner.
+    pub fn isolation(&self) -> isolation::Change {
+        isolation::Change { outbound: self.outbound, suspend_cron_jobs: self.suspend_cron_jobs }
     }
 
     /// Whether the cluster would be deleted sooner than it is now.

@@ -16,6 +16,7 @@ mod domains;
 mod failures;
 mod hosts;
 mod image_defaults;
+pub mod isolation;
 mod logs;
 mod objects;
 mod origin;

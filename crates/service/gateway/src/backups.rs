@@ -5,6 +5,7 @@ use crate::methods::Call;
 use crate::transfers::{CopyOptions, output, spec_filter, transfers};
 use crate::{ErrorKind, Result};
 use api::access::AccessMode;
+use api::outbound::Outbound;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,10 +23,13 @@ pub struct RestoreRequest {
     pub stopped: bool,
     /// Whether to continue if the backup lacks one of the cluster's volumes.
     pub allow_missing_volumes: bool,
-    /// The visitors that the new cluster admits. By default, it is private if its source was or has become private.
+    /// The visitors that the new cluster admits. By default, a copy is private, and a cluster that returns under its own
+    /// name is private if it was or has become so.
     pub access: Option<AccessMode>,
-    /// Whether the new cluster's CronJobs have `spec.suspend: true`.
-    pub suspend_cron_jobs: bool,
+    /// Whether the new cluster may open outside connections. By default, a copy may not.
+    pub outbound: Option<Outbound>,
+    /// Whether the new cluster's CronJobs get `spec.suspend: true`. By default, those of a copy do.
+    pub suspend_cron_jobs: Option<bool>,
 }
 
 /// `listBackups`.
@@ -61,9 +65,10 @@ pub(crate) async fn restore(Call { caller, input }: Call) -> Result<Value> {
         in_place: bool,
     }
     let Restore { source, backup, name, default_settings, allow_missing_volumes, in_place } = input.parse()?;
-    let CopyOptions { stopped, access, suspend_cron_jobs, .. } = input.parse()?;
+    let CopyOptions { stopped, access, outbound, suspend_cron_jobs, .. } = input.parse()?;
     let (source, name) = (source.to_string(), name.as_deref().map(str::to_owned));
-    let request = RestoreRequest { source, backup, name, stopped, allow_missing_volumes, access, suspend_cron_jobs };
+    let request =
+        RestoreRequest { source, backup, name, stopped, allow_missing_volumes, access, outbound, suspend_cron_jobs };
     let filter = spec_filter(&caller, default_settings, "backup", "restore");
     let transfers = transfers(&caller.gateway)?;
     if !in_place {

@@ -120,7 +120,7 @@ pub trait ControlPlane: AccountDirectory {
     /// Returns the key with which the Ingress proxy recognizes the visitors of private clusters.
     async fn visitor_key(&self) -> Result<Key>;
 
-    /// Whether an account's forks, and its clusters with an expiry, must be private.
+    /// Whether an account's new clusters with an expiry are private by default.
     async fn requires_private_previews(&self, account: &Account) -> Result<bool>;
 
     /// Sets the result of [`Self::requires_private_previews`].

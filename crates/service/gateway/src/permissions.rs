@@ -31,6 +31,18 @@ pub(crate) enum Action {
     Test,
 }
 
+/// A protection of copies that a token may lift, in those that it creates and in the previews that it covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Opening {
+    /// Admit all visitors.
+    Public,
+    /// Open outside connections.
+    Outbound,
+    /// Run the CronJobs.
+    CronJobs,
+}
+
 /// The condition under which a token may call a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Requirement {
@@ -38,6 +50,8 @@ enum Requirement {
     Action(Action),
     /// The action, or [`Action::Test`]. The method checks which one applies to its cluster.
     ActionOrTest(Action),
+    /// Any [`Opening`]. The method checks those that its input needs.
+    Opening,
     /// No token may call it, because it creates a cluster without an expiry.
     Expiry,
 }
@@ -56,6 +70,7 @@ fn required(nsid: &str) -> Option<Requirement> {
         "getKubeconfig" | "listKubeconfigs" | "revokeKubeconfig" => Some(Requirement::Action(Action::Test)),
         "createCluster" | "forkCluster" => Some(Requirement::Expiry),
         "getAccessPolicy" => Some(Requirement::AnyToken),
+        "updateClusterAccess" => Some(Requirement::Opening),
         "createVisitToken" => Some(Requirement::ActionOrTest(Action::Deploy)),
         "listImages" => Some(Requirement::Action(Action::Push)),
         _ => None,
@@ -73,6 +88,9 @@ pub(crate) struct Permissions {
     fork_sources: BTreeSet<String>,
     /// The patterns of the `REPOSITORY:TAG` that the token may push.
     images: BTreeSet<String>,
+    /// These are not actions, so that a release without them can read the token.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    opens: BTreeSet<Opening>,
 }
 
 impl Permissions {
@@ -98,6 +116,9 @@ impl Permissions {
         if !self.fork_sources.is_empty() && !self.allows(Action::Deploy) && !self.allows(Action::Test) {
             return Err(Error::invalid("only a token with the action deploy or test can fork a cluster"));
         }
+        if !self.opens.is_empty() && !self.allows(Action::Deploy) && !self.allows(Action::Test) {
+            return Err(Error::invalid("only a token with the action deploy or test can open a copy"));
+        }
         Ok(())
     }
 
@@ -107,6 +128,9 @@ impl Permissions {
             Some(Requirement::AnyToken) => Ok(()),
             Some(Requirement::ActionOrTest(_)) if self.allows(Action::Test) => Ok(()),
             Some(Requirement::Action(action) | Requirement::ActionOrTest(action)) => self.check_action(action),
+            Some(Requirement::Opening) if !self.opens.is_empty() => Ok(()),
+            Some(Requirement::Opening) => Err(ErrorKind::Forbidden
+                .with("no token may do this without --allow public, outbound or cronjobs; create one, or log in")),
             Some(Requirement::Expiry) => Err(ErrorKind::Forbidden.with(
                 "no token may do this without an expiry; pass --expires-after, with a token that has --allow test",
             )),
@@ -164,6 +188,18 @@ impl Permissions {
 
     pub(crate) fn allows(&self, action: Action) -> bool {
         self.actions.contains(&action)
+    }
+
+    pub(crate) fn check_opening(&self, opening: Opening) -> Result<()> {
+        if self.opens.contains(&opening) {
+            return Ok(());
+        }
+        let (action, name) = match opening {
+            Opening::Public => ("make a copy public", "public"),
+            Opening::Outbound => ("allow the outbound connections of a copy", "outbound"),
+            Opening::CronJobs => ("run the CronJobs of a copy", "cronjobs"),
+        };
+        Err(ErrorKind::Forbidden.with(format!("this token may not {action}; create one with --allow {name}")))
     }
 
     pub(crate) fn check_action(&self, action: Action) -> Result<()> {
@@ -243,6 +279,7 @@ mod tests {
             (json!({"actions": ["push"], "images": ["shop"]}), "name each image"),
             (json!({"actions": ["deploy"]}), "name the clusters"),
             (json!({"clusters": ["*"], "forkSources": ["a"]}), "with the action deploy"),
+            (json!({"clusters": ["*"], "opens": ["cronjobs"]}), "can open a copy"),
         ] {
             assert!(permissions(fields).validate().unwrap_err().to_string().contains(expected), "{expected}");
         }

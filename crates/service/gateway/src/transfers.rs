@@ -11,13 +11,13 @@ use crate::service::Gateway;
 use crate::{Account, ClusterBackup, Error, ErrorKind, RestoreRequest, RestoredCluster, Result};
 use api::Cluster;
 use api::access::AccessMode;
+use api::outbound::Outbound;
 use async_trait::async_trait;
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use controller_runtime::Patch;
-use deploy::access::FORK_SOURCE_ANNOTATION;
+use deploy::isolation;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use http::header;
@@ -43,10 +43,18 @@ pub struct CopyOptions {
     /// The time at which it is deleted.
     #[serde(skip)]
     pub expires_at: Option<jiff::Timestamp>,
-    /// The visitors that it admits. The default is the mode of its source.
+    /// The visitors that it admits. By default, it is private.
     pub access: Option<AccessMode>,
-    /// Whether its CronJobs have `spec.suspend: true`.
-    pub suspend_cron_jobs: bool,
+    /// Whether it may open outside connections. By default, it may not.
+    pub outbound: Option<Outbound>,
+    /// Whether its CronJobs get `spec.suspend: true`, which is the default.
+    pub suspend_cron_jobs: Option<bool>,
+}
+
+impl CopyOptions {
+    pub(crate) fn isolation(&self) -> isolation::Change {
+        isolation::Change { outbound: self.outbound, suspend_cron_jobs: self.suspend_cron_jobs }
+    }
 }
 
 /// The component that copies clusters. It applies the account's limits, and finishes or undoes a copy even if the
@@ -111,21 +119,12 @@ pub(crate) async fn fork(Call { caller, input }: Call) -> Result<Value> {
         name: ClusterName,
     }
     let Fork { source, name } = input.parse()?;
-    let mut options: CopyOptions = input.parse()?;
+    let options: CopyOptions = input.parse()?;
     let source = caller.cluster(&source).await?;
     check_not_draining(&source)?;
-    options.access = caller.access_of_new(options.access, Some(&source), false).await?;
-    let transfers = transfers(&caller.gateway)?;
-    let workspace = caller.workspace();
-    // A separate task marks the fork even if the client disconnects.
-    let task = runtime::spawn(async move {
-        let fork = transfers.fork(&source, &name, options).await?;
-        let annotations = json!({FORK_SOURCE_ANNOTATION: source.metadata.name});
-        let patch = Patch::Merge(json!({"metadata": {"uid": fork.metadata.uid, "annotations": annotations}}));
-        let marked = workspace.patch::<Cluster>("", &name, &patch).await.map_err(Error::from);
-        marked.map_err(|error| error.kind.with(format!("{}. The new cluster {} remains", error.message, &*name)))
-    });
-    Ok(output(&caller, task.await.map_err(Error::internal)??))
+    caller.check_openings(&source, options.access, options.isolation())?;
+    let fork = transfers(&caller.gateway)?.fork(&source, &name, options).await?;
+    Ok(output(&caller, fork))
 }
 
 /// `exportCluster`.

@@ -5,7 +5,8 @@ mod exec;
 mod heartbeat;
 mod identity;
 mod link;
-mod loopback;
+pub(crate) mod loopback;
+pub(crate) mod outbound;
 mod requests;
 mod tunnel;
 pub(crate) mod watch;
@@ -27,6 +28,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -132,8 +134,13 @@ impl Node {
     async fn run(self: &Arc<Self>) -> Result<Infallible, BoxError> {
         let uid = heartbeat::register(self).await?;
         let watches = join_all(WATCHED_COLLECTIONS.map(|collection| watch::discard(self, collection)));
-        let (never, ..) =
-            tokio::join!(heartbeat::run(self, &uid), pod::run(self), self.volumes.sync_periodically(), watches);
+        let (never, ..) = tokio::join!(
+            heartbeat::run(self, &uid),
+            pod::run(self),
+            self.volumes.sync_periodically(),
+            outbound::run(self),
+            watches
+        );
         match never {}
     }
 }
@@ -191,6 +198,7 @@ async fn join_and_run(
     gateway: Option<links::Client>,
 ) -> Result<Infallible, BoxError> {
     let is_rented = gateway.is_some();
+    guest.outbound.is_blocked.store(config.blocks_outbound, Ordering::SeqCst);
     let transport = Arc::new(NodeTransport::join(config.clone(), secret, &guest).await?);
     let size = config.labels.get(SIZE_LABEL).and_then(|label| NodeSize::from_label(label)).unwrap_or(DEFAULT_SIZE);
     let options = NodeOptions { name: config.node_name, pod_cidr: config.pod_cidr, size, labels: config.labels };

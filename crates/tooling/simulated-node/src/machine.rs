@@ -3,6 +3,7 @@
 //! Dropping that runtime is the machine's power failure. It also ends the tasks that hyper and iroh have spawned, so
 //! no connection or timer outlives the machine.
 
+use crate::agent::outbound::Outbound;
 use crate::agent::{self, Boot};
 use crate::disks::Disks;
 use crate::pod::{ImageResolver, PodStart};
@@ -97,6 +98,7 @@ pub(crate) struct Guest {
     pub(crate) power: Power,
     pub(crate) open_volumes: OpenVolumes,
     pub(crate) heartbeats: watch::Sender<Schedule>,
+    pub(crate) outbound: Outbound,
     /// The logical cluster and the name of the Node.
     pub(crate) membership: OnceLock<(String, String)>,
     end_reason: OnceLock<String>,
@@ -108,6 +110,7 @@ impl Guest {
             lacks_erofs: host.lacks_erofs.load(Ordering::Relaxed),
             host,
             disks: Disks::default(),
+            outbound: Outbound::default(),
             power: Power::default(),
             open_volumes: OpenVolumes::default(),
             heartbeats: watch::Sender::default(),

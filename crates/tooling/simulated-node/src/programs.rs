@@ -7,6 +7,7 @@ mod kv;
 mod shell;
 mod syntax;
 mod utilities;
+mod wget;
 
 #[cfg(test)]
 mod tests;
@@ -64,6 +65,7 @@ async fn dispatch(process: &Process, words: &[&str]) -> Result<i32, Failure> {
         "simulated-kv" => kv::run(process, arguments).await,
         "httpd" => httpd::run(process, arguments).await,
         "sh" => shell::run(process, arguments).await,
+        "wget" => wget::run(process, arguments).await,
         program => utilities::run(process, program, arguments).await,
     }
 }

@@ -1,6 +1,7 @@
 //! Prepares and validates the access annotations when the API server writes a Cluster.
 
 use super::{AccessMode, MODE_ANNOTATION, RULES_ANNOTATION, Rules};
+use crate::outbound::{self, Outbound};
 use crate::rules::invalid;
 use apimachinery::status::FieldError;
 use serde_json::{Value, json};
@@ -10,7 +11,7 @@ const MAX_RULES_BYTES: usize = 32 << 10;
 /// Keeps the annotations that an update omits, so that only an explicit `public` opens a cluster. A private cluster gets
 /// empty rules, by which a client recognizes a server that enforces them.
 pub(crate) fn prepare(new: &mut Value, old: Option<&Value>) {
-    for key in [MODE_ANNOTATION, RULES_ANNOTATION] {
+    for key in [MODE_ANNOTATION, RULES_ANNOTATION, outbound::ANNOTATION] {
         if let Some(value) = old.and_then(|old| annotation(old, key)) {
             set_default(new, key, value);
         }
@@ -44,6 +45,11 @@ pub(crate) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     if let Some(detail) = changed(RULES_ANNOTATION).and_then(mistake_in_rules) {
         errors.push(invalid(&field(RULES_ANNOTATION), &json!("..."), detail));
+    }
+    if let Some(setting) = changed(outbound::ANNOTATION)
+        && let Err(detail) = setting.parse::<Outbound>()
+    {
+        errors.push(invalid(&field(outbound::ANNOTATION), &json!(setting), detail.to_owned()));
     }
     errors
 }

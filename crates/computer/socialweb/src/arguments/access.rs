@@ -2,44 +2,88 @@
 
 use super::units;
 use api::access::AccessMode;
+use api::outbound::Outbound;
 use clap::{Args, Subcommand, ValueEnum};
+use deploy::isolation;
 use serde_json::Value;
 
 // The flags of the commands that copy a cluster.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct CopyFlags {
-    /// `private` admits only members, share links and header secrets to the URLs; or `public` [default: as the source]
+    /// `private` admits only members, share links and header secrets to the URLs; or `public` [default: private]
     #[arg(long, value_name = "MODE", help_heading = "Settings")]
     pub(crate) access: Option<AccessMode>,
-    /// Suspend the CronJobs of the copy
-    #[arg(long = "suspend-cronjobs", help_heading = "Settings")]
-    pub(crate) suspend_cron_jobs: bool,
+    #[command(flatten)]
+    pub(crate) isolation: IsolationFlags,
+}
+
+// The flags that decide whether a cluster acts outside itself.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(crate) struct IsolationFlags {
+    /// `allow` or `block` connections to destinations outside the cluster [default for a copy: block]
+    #[arg(long, value_name = "SETTING", help_heading = "Copies")]
+    outbound: Option<Outbound>,
+    /// Whether the CronJobs run [default for a copy: suspend]
+    #[arg(long = "cronjobs", value_enum, value_name = "SETTING", help_heading = "Copies")]
+    cron_jobs: Option<CronJobs>,
+    /// The same as `--cronjobs suspend`
+    #[arg(long = "suspend-cronjobs", hide = true, conflicts_with = "cron_jobs")]
+    suspend_cron_jobs: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum CronJobs {
+    Run,
+    Suspend,
+}
+
+impl IsolationFlags {
+    pub(crate) fn change(self) -> isolation::Change {
+        let cron_jobs = if self.suspend_cron_jobs { Some(CronJobs::Suspend) } else { self.cron_jobs };
+        let suspend_cron_jobs = cron_jobs.map(|setting| setting == CronJobs::Suspend);
+        isolation::Change { outbound: self.outbound, suspend_cron_jobs }
+    }
+}
+
+impl From<isolation::Change> for IsolationFlags {
+    fn from(change: isolation::Change) -> Self {
+        let setting = |suspends| if suspends { CronJobs::Suspend } else { CronJobs::Run };
+        Self { outbound: change.outbound, cron_jobs: change.suspend_cron_jobs.map(setting), suspend_cron_jobs: false }
+    }
 }
 
 impl CopyFlags {
     pub(crate) fn with_access(access: Option<AccessMode>) -> Self {
-        Self { access, suspend_cron_jobs: false }
+        Self { access, ..Self::default() }
     }
 
     /// Returns the flags that are set, as query parameters.
     pub(crate) fn parameters(self) -> Vec<(&'static str, &'static str)> {
+        let isolation::Change { outbound, suspend_cron_jobs } = self.isolation.change();
         let mut parameters = Vec::new();
         if let Some(mode) = self.access {
             parameters.push(("access", mode.as_str()));
         }
-        if self.suspend_cron_jobs {
-            parameters.push(("suspendCronJobs", "true"));
+        if let Some(setting) = outbound {
+            parameters.push(("outbound", setting.as_str()));
+        }
+        if let Some(suspends) = suspend_cron_jobs {
+            parameters.push(("suspendCronJobs", if suspends { "true" } else { "false" }));
         }
         parameters
     }
 
     /// Adds the flags that are set to the input of a method.
     pub(crate) fn add_to(self, input: &mut Value) {
+        let isolation::Change { outbound, suspend_cron_jobs } = self.isolation.change();
         if let Some(mode) = self.access {
             input["access"] = mode.as_str().into();
         }
-        if self.suspend_cron_jobs {
-            input["suspendCronJobs"] = true.into();
+        if let Some(setting) = outbound {
+            input["outbound"] = setting.as_str().into();
+        }
+        if let Some(suspends) = suspend_cron_jobs {
+            input["suspendCronJobs"] = suspends.into();
         }
     }
 }
@@ -97,9 +141,9 @@ pub(crate) enum AccessCommand {
         /// The cluster's name
         name: String,
     },
-    /// Show or change whether the account's previews must be private. Needs a gateway
+    /// Show or change whether the account's clusters with an expiry are private, as all copies are. Needs a gateway
     Policy {
-        /// Make each new fork, and each new cluster with an expiry, private
+        /// Make each new cluster with an expiry private
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         #[arg(help_heading = "Settings")]
         private_previews: Option<bool>,

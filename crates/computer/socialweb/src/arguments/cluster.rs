@@ -2,7 +2,7 @@
 //!
 //! They act on the server on this host, or on a *gateway*, the public API of a remote server.
 
-use super::access::{AccessCommand, CopyFlags};
+use super::access::{AccessCommand, CopyFlags, IsolationFlags};
 use super::remote::RemoteFlags;
 use super::renting::ClusterMarketFlags;
 use super::units;
@@ -69,6 +69,8 @@ pub(crate) enum ClusterCommand {
         name: String,
         #[command(flatten)]
         nodes: NodeFlags,
+        #[command(flatten)]
+        isolation: IsolationFlags,
         /// Return these settings to their defaults
         #[arg(long, value_name = "SETTING", value_delimiter = ',', help_heading = "Settings")]
         reset: Vec<Setting>,
@@ -159,9 +161,8 @@ pub(crate) struct RunOptions {
     /// Start with a copy of this cluster, with its data and secrets
     #[arg(long, value_name = "CLUSTER", help_heading = "Cluster")]
     pub(crate) fork_of: Option<String>,
-    /// Suspend the CronJobs of the copy
-    #[arg(long = "suspend-cronjobs", requires = "fork_of", help_heading = "Cluster")]
-    pub(crate) suspend_cron_jobs: bool,
+    #[command(flatten)]
+    pub(crate) isolation: IsolationFlags,
     /// Delete the cluster after this time, at most 24h, even if the command still runs or this program was killed
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_run_expiry, help_heading = "Cluster")]
     pub(crate) expires_after: u32,
@@ -301,8 +302,8 @@ pub(crate) struct CredentialOptions {
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Settings")]
 pub(crate) struct NodeFlags {
-    /// `private` admits only members, share links and header secrets to the URLs; or `public` [default: public, or as
-    /// the source of a copy]
+    /// `private` admits only members, share links and header secrets to the URLs; or `public` [default: public, but
+    /// private for a copy]
     #[arg(long, value_name = "MODE")]
     pub(crate) access: Option<api::access::AccessMode>,
     /// Maximum number of nodes [default: 10]

@@ -86,11 +86,10 @@ pub struct DeployOptions {
     /// Create a missing cluster as a fork of this one, with its data and secrets
     #[arg(long, value_name = "CLUSTER", requires = "cluster", help_heading = "Cluster")]
     pub(crate) fork_of: Option<String>,
-    /// Suspend the CronJobs of a new fork
-    #[arg(long = "suspend-cronjobs", requires = "fork_of", help_heading = "Cluster")]
-    pub(crate) suspend_cron_jobs: bool,
+    #[command(flatten)]
+    pub(crate) isolation: super::access::IsolationFlags,
     /// `private` admits only members, share links and header secrets to the cluster's URLs; or `public`. At first it is
-    /// public, or as the source of a fork
+    /// public, but private for a fork
     #[arg(long, value_name = "MODE", help_heading = "Cluster")]
     pub(crate) access: Option<api::access::AccessMode>,
     /// Delete the cluster this long after the last run that has this flag. The run that creates it must have it too

@@ -67,6 +67,20 @@ pub(crate) enum Action {
     Push,
     /// Create clusters that expire within a day, and use and delete those, as `cluster run` does
     Test,
+    /// Make its copies public
+    Public,
+    /// Allow the outbound connections of its copies
+    Outbound,
+    /// Run the CronJobs of its copies
+    #[value(name = "cronjobs")]
+    CronJobs,
+}
+
+impl Action {
+    /// Whether it lifts a protection of copies. The gateway's API has these in the field `opens`.
+    pub(crate) fn is_opening(self) -> bool {
+        matches!(self, Self::Public | Self::Outbound | Self::CronJobs)
+    }
 }
 
 fn parse_claim(text: &str) -> Result<(String, String), &'static str> {

@@ -9,6 +9,7 @@ mod backups;
 mod copies;
 mod delete;
 mod exec_plugin;
+pub(super) mod isolation;
 mod kubeconfigs;
 mod load;
 mod rentals;
@@ -36,6 +37,7 @@ use crate::program::PROGRAM;
 use crate::remote::{Session, printable};
 use anyhow::{Result, bail, ensure};
 use api::{Cluster, ClusterSpec, ClusterStorage, NodeScaling};
+use deploy::isolation::Change as IsolationChange;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -85,11 +87,13 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
             create(backend, paths, output, &name, &nodes, expires_after, &target_flag).await?
         }
         ClusterCommand::Run { options, nodes } => {
-            let copy = CopyFlags { access: nodes.access, suspend_cron_jobs: options.suspend_cron_jobs };
+            let copy = CopyFlags { access: nodes.access, isolation: options.isolation };
             return Box::pin(run::run(backend, paths, options, requested_cluster(&nodes), copy)).await;
         }
         ClusterCommand::Load { name, images } => load::run(backend, paths, output, &name, &images).await?,
-        ClusterCommand::Update { name, nodes, reset } => update(backend, output, &name, &nodes, &reset).await?,
+        ClusterCommand::Update { name, nodes, isolation, reset } => {
+            update(backend, output, &name, &nodes, isolation.change(), &reset).await?
+        }
         ClusterCommand::Fork(options) => copies::fork(backend, paths, output, options).await?,
         ClusterCommand::Export(options) => copies::export(backend, paths, output, options).await?,
         ClusterCommand::Import(options) => copies::import(backend, paths, output, options).await?,
@@ -136,7 +140,11 @@ async fn select_backend(paths: &Paths, options: &ClusterOptions) -> Result<Backe
         ClusterCommand::Delete { name, .. }
         | ClusterCommand::Sleep { name, .. }
         | ClusterCommand::Stop { name, .. } => Some(name.as_str()),
-        ClusterCommand::Update { name, nodes, .. } if nodes.access.is_some() => Some(name.as_str()),
+        ClusterCommand::Update { name, nodes, isolation, .. }
+            if nodes.access.is_some() || isolation.change() != IsolationChange::default() =>
+        {
+            Some(name.as_str())
+        }
         _ => None,
     };
     connect_to_target(paths, options.local, &options.remote, changed_cluster).await
@@ -342,11 +350,19 @@ fn requested_cluster(flags: &NodeFlags) -> Cluster {
     Cluster { spec, ..Cluster::default() }
 }
 
-async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags, reset: &[Setting]) -> Result<()> {
+async fn update(
+    backend: &Backend,
+    output: Format,
+    name: &str,
+    flags: &NodeFlags,
+    isolation: IsolationChange,
+    reset: &[Setting],
+) -> Result<()> {
+    let changes_isolation = isolation != IsolationChange::default();
     let requested = requested_cluster(flags);
     let changes_spec = requested != Cluster::default() || !reset.is_empty();
     ensure!(
-        changes_spec || flags.access.is_some(),
+        changes_spec || changes_isolation || flags.access.is_some(),
         "nothing to update; give a setting such as `--memory 2Gi`, or `--reset memory`"
     );
     let mut patch = serde_json::json!(requested.spec);
@@ -371,6 +387,9 @@ async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags
         directory.check_bidder_lists(&stored.bidders, &new.denied_bidders).await?;
     }
     let mut cluster = if changes_spec { backend.patch_spec(name, patch).await? } else { before.clone() };
+    if changes_isolation {
+        cluster = isolation::update(backend, name, &cluster, isolation).await?;
+    }
     if let Some(mode) = flags.access {
         cluster = access::set_mode(backend, name, cluster, mode).await?;
     }
@@ -406,6 +425,9 @@ fn settings(cluster: &Cluster) -> String {
         all.into_iter().filter_map(|(flag, value, unit)| Some(format!("--{flag} {}{unit}", value?))).collect();
     if cluster.is_private() {
         set.push("--access private".to_owned());
+    }
+    if cluster.blocks_outbound() {
+        set.push("--outbound block".to_owned());
     }
     set.extend(sleep::flags(&cluster.spec.sleep));
     set.extend(rentals::flags(cluster));
@@ -473,6 +495,7 @@ fn describe(cluster: &Cluster) -> String {
         format!("access:           {}", cluster.access_mode().as_str()),
         format!("settings:         {}", settings(cluster)),
     ];
+    lines.extend(cluster.describe_blocked_connections().map(|message| format!("outbound:         {message}")));
     lines.extend(cluster.expires_at().map(|time| format!("expires:          {time}")));
     // Zero means that no node expires.
     let expiry = status.node_expiry.filter(|time| *time > 0).and_then(|time| jiff::Timestamp::from_second(time).ok());

@@ -75,6 +75,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
     let deployed = target.deploy(paths, run).await?;
     report_cluster(&target.cluster, deployed.cluster_created, options.fork_of.as_deref(), deployed.expires_at);
+    target.report_new_fork(&cluster_settings, deployed.cluster_created);
     report_objects(&deployed);
     report_warnings(&deployed);
     let Deployed { cluster, name, namespace, image, url, .. } = &deployed;
@@ -85,7 +86,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
         }
     } else if !options.no_wait {
         let wait = Wait { target: &target, name, deployed_at: deployed.deployed_at(), flags: &options.wait };
-        wait.run_with_command(paths, deployed.cluster_created).await?;
+        target.report_blocked(wait.run_with_command(paths, deployed.cluster_created).await).await?;
     } else if url.is_none() && deployed.objects.iter().any(|object| object["kind"] == "Ingress") {
         eprintln!("warning: {}", deploy::NO_INGRESS);
     }
@@ -172,7 +173,8 @@ fn cluster_settings(options: &DeployOptions) -> ClusterSettings {
         expires_after_seconds: options.expires_after,
         sleep_mode: options.sleep_mode,
         access: options.access,
-        suspend_cron_jobs: options.suspend_cron_jobs,
+        outbound: options.isolation.change().outbound,
+        suspend_cron_jobs: options.isolation.change().suspend_cron_jobs,
         ..ClusterSettings::default()
     }
 }

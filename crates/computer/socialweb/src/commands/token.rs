@@ -1,7 +1,7 @@
 //! The `token` commands, which give pipelines limited access to an account on a gateway.
 
 use crate::arguments::remote::RemoteFlags;
-use crate::arguments::token::{CreateOptions, TokenCommand, TokenOptions};
+use crate::arguments::token::{Action, CreateOptions, TokenCommand, TokenOptions};
 use crate::output::{Format, table};
 use crate::program::PROGRAM;
 use crate::remote::{Connection, Session, gateway_nsid, printable};
@@ -26,6 +26,8 @@ struct Token {
     id: String,
     name: String,
     actions: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    opens: Vec<String>,
     clusters: Vec<String>,
     fork_sources: Vec<String>,
     images: Vec<String>,
@@ -86,9 +88,11 @@ pub(crate) async fn run(output: Format, TokenOptions { remote, command }: TokenO
 
 async fn create(output: Format, session: &Session, options: CreateOptions) -> Result<()> {
     ensure!(LIFETIME_SECS.contains(&options.lifetime), "--lifetime must be from 1m to 366d");
+    let (opens, actions): (Vec<Action>, Vec<Action>) = options.actions.iter().partition(|action| action.is_opening());
     let mut input = json!({
         "name": options.name,
-        "actions": options.actions,
+        "actions": actions,
+        "opens": opens,
         "clusters": options.clusters,
         "forkSources": options.fork_sources,
         "images": options.images,
@@ -159,7 +163,8 @@ fn render(tokens: &[Token]) -> String {
     }
     let join = |items: &[String]| if items.is_empty() { "-".to_owned() } else { items.join(",") };
     let row = |token: &Token| {
-        let rights = [&token.actions, &token.clusters, &token.fork_sources, &token.images].map(|items| join(items));
+        let allowed = [token.actions.as_slice(), &token.opens].concat();
+        let rights = [&allowed, &token.clusters, &token.fork_sources, &token.images].map(|items| join(items));
         let mut row = vec![token.id.clone(), token.name.clone()];
         row.extend(rights);
         row.push(format!("{:.0}", token.expires_at));

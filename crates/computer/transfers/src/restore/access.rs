@@ -1,6 +1,6 @@
 //! Keeps a restore from making data public.
 //!
-//! A restored cluster is private if its source was at the time of the backup, is now, or was when it was deleted. If
+//! A cluster that returns under its own name is private if it was at the time of the backup, or when it was deleted. If
 //! that is unknown, it is private too. An existing cluster keeps its access in a restore in place.
 
 use super::Restore;
@@ -97,7 +97,12 @@ pub(super) fn check_options_in_place(existing: &Cluster, request: &RestoreReques
     if request.access.is_some_and(|mode| mode != existing.access_mode()) {
         return Err(ApiError::bad_request("a restore in place keeps the cluster's access; change that first"));
     }
-    if request.suspend_cron_jobs {
+    if request.outbound.is_some_and(|setting| setting != existing.outbound()) {
+        return Err(ApiError::bad_request(
+            "a restore in place keeps the cluster's outbound setting; change that first",
+        ));
+    }
+    if request.suspend_cron_jobs == Some(true) {
         return Err(ApiError::bad_request("a restore in place cannot suspend CronJobs; restore to a new cluster"));
     }
     Ok(())

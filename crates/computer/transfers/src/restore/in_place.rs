@@ -114,7 +114,7 @@ impl Transfers {
         let cluster = self.registry.returning_cluster(&destination.workspace, &deleted, spec, content.base_uid());
         let mut cluster = runtime.block_on(cluster)?;
         cluster.set_content(content);
-        destination.configure(&mut cluster, deleted.is_private() || has_become_private);
+        destination.configure(&mut cluster, crate::Protections::of_returning(&deleted, has_become_private));
         runtime.block_on(secrets::require_available(&self.vaults, name))?;
         match runtime.block_on(cluster.claim_name()) {
             Ok(()) => self.fill_and_publish(cluster, data),

@@ -129,6 +129,9 @@ impl Client {
         };
         let exchange = async {
             match &self.location {
+                Location::Address { .. } if cluster_record.blocks_outbound => {
+                    Err(post_error(api::outbound::blocked_message("NAME", &self.authority)))
+                }
                 Location::Address { host, port } => {
                     let allowed_networks = &dialer.webhook_networks;
                     let addresses = dialer.resolver.resolve(&cluster_record.name, host, *port).await;

@@ -191,8 +191,10 @@ async fn replace_client_ca(
 ) -> Result<Txn, ApiError> {
     let key = keys::logical_cluster(&record.name);
     let mut value = LogicalClusterRecord { authority, ..record.clone() }.encode()?;
-    if storage.is_private(&record.name).await? {
-        value = privacy::with_mark(&value, true)?;
+    let marks =
+        privacy::Marks { is_private: storage.is_private(&record.name).await?, blocks_outbound: record.blocks_outbound };
+    if marks != privacy::Marks::default() {
+        value = marks.write(&value)?;
     }
     Ok(Txn { conditions: vec![(key.clone(), Condition::ModifiedAt(modified))], ops: vec![Op::Put { key, value }] })
 }

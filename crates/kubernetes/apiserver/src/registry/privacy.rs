@@ -1,11 +1,13 @@
-//! The registry's part in private clusters: it keeps the [mark](crate::storage::privacy) of a cluster's record equal to
-//! the Cluster's access mode, and finds the owner for the members' sign-in.
+//! The registry's part in private clusters: it keeps the [marks](crate::storage::privacy) of a cluster's record equal to
+//! the Cluster's settings, and finds the owner for the members' sign-in.
 
 use super::{Registry, Transaction};
+use crate::storage::keys;
+use crate::storage::privacy::Marks;
 use crate::storage::tenancy::{Account, Key};
-use crate::storage::{keys, privacy};
 use api::access::AccessMode;
 use api::account::{DID_ANNOTATION, account_of};
+use api::outbound::Outbound;
 use apimachinery::status::ApiError;
 use serde_json::Value;
 use store::Op;
@@ -17,9 +19,12 @@ pub(super) async fn mark_record(
     old: Option<&Value>,
     new: Option<&Value>,
 ) -> Result<(), ApiError> {
-    let is_private = |object: &Value| AccessMode::of_object(object) == AccessMode::Private;
-    let Some(new) = new else { return Ok(()) };
-    if !is_private(new) && !old.is_some_and(is_private) {
+    let marks_of = |object: &Value| Marks {
+        is_private: AccessMode::of_object(object) == AccessMode::Private,
+        blocks_outbound: Outbound::of_object(object) == Outbound::Block,
+    };
+    let Some(marks) = new.map(marks_of) else { return Ok(()) };
+    if marks == Marks::default() && old.map(marks_of).unwrap_or_default() == marks {
         return Ok(());
     }
     let record_key = keys::logical_cluster(cluster);
@@ -29,16 +34,16 @@ pub(super) async fn mark_record(
             if let Op::Put { key, value } = op
                 && *key == record_key
             {
-                *value = privacy::with_mark(value, true)?;
+                *value = marks.write(value)?;
             }
         }
         return Ok(());
     }
     // The record decides, because an earlier release may have stored the annotation without a mark.
     if let Some(entry) = transaction.read_key(record_key.clone()).await?
-        && privacy::is_marked(&entry.value)? != is_private(new)
+        && Marks::of_record(&entry.value)? != marks
     {
-        let value = privacy::with_mark(&entry.value, is_private(new))?;
+        let value = marks.write(&entry.value)?;
         transaction.txn.ops.push(Op::Put { key: record_key, value });
     }
     Ok(())

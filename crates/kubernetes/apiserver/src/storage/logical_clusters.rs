@@ -28,7 +28,7 @@ pub enum LogicalClusterKind {
     /// A workspace, which contains `Cluster` objects.
     Workspace,
     /// The Kubernetes cluster that a `Cluster` object represents.
-    #[serde(alias = "PrivateCluster")]
+    #[serde(alias = "PrivateCluster", alias = "IsolatedCluster", alias = "PrivateIsolatedCluster")]
     Cluster,
 }
 
@@ -46,6 +46,9 @@ pub struct LogicalClusterRecord {
     pub kind: LogicalClusterKind,
     /// The CA that signs its client certificates.
     pub authority: Authority,
+    /// Whether its Cluster blocks [outbound](api::outbound) connections.
+    #[serde(default, rename = "blocksOutbound", skip_serializing_if = "std::ops::Not::not")]
+    pub blocks_outbound: bool,
     /// The store revision at which this record was created. It is also the resource version of the default objects,
     /// such as the `default` Namespace, that the cluster serves without storing them.
     #[serde(skip)]
@@ -54,7 +57,15 @@ pub struct LogicalClusterRecord {
 
 impl LogicalClusterRecord {
     pub(crate) fn new(name: &str, uid: String, kind: LogicalClusterKind, authority: Authority) -> Self {
-        Self { name: name.to_owned(), uid, created: super::meta::now(), kind, authority, revision: 0 }
+        Self {
+            name: name.to_owned(),
+            uid,
+            created: super::meta::now(),
+            kind,
+            authority,
+            blocks_outbound: false,
+            revision: 0,
+        }
     }
 
     pub(crate) fn decode(entry: &Entry) -> Result<Self, ApiError> {

@@ -71,7 +71,7 @@ async fn only_the_heartbeat_of_a_node_gets_a_reply() {
     let response = send(&node, "PATCH", &path, patch.clone()).await;
     assert_eq!(response.status, 200, "{}", response.text());
     let reply = Reply::parse(response.headers[REPLY_HEADER].as_bytes());
-    assert_eq!(reply, Some(Reply { interval_seconds: 10, has_tunnel: false }));
+    assert_eq!(reply, Some(Reply { interval_seconds: 10, has_tunnel: false, blocks_outbound: false }));
 
     let response = send(&env.admin("root").await, "PATCH", &path, patch).await;
     assert_eq!((response.status, response.headers.contains_key(REPLY_HEADER)), (200, false));

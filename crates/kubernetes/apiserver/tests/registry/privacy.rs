@@ -43,6 +43,27 @@ async fn an_earlier_release_cannot_open_a_cluster_while_it_is_private() {
 }
 
 #[tokio::test]
+async fn the_record_repeats_the_outbound_setting_whatever_the_access() {
+    let harness = Harness::new().await;
+    let path = format!("{CLUSTERS}/shop");
+    let annotations = json!({api::outbound::ANNOTATION: "block"});
+    let blocked = json!({"metadata": {"name": "shop", "annotations": annotations}, "spec": {}});
+    let created = harness.call("root", &format!("create {CLUSTERS}"), blocked).await.expect(201);
+    let name = created["status"]["logicalCluster"].as_str().unwrap();
+    for (annotations, is_blocked) in [
+        (Value::Null, true),
+        (json!({MODE_ANNOTATION: "private"}), true),
+        (json!({MODE_ANNOTATION: "public"}), true),
+        (json!({api::outbound::ANNOTATION: "allow"}), false),
+    ] {
+        let patch = json!({"metadata": {"annotations": annotations}});
+        let updated = harness.patch("root", &path, "merge", patch).await.expect(200);
+        assert_eq!(harness.registry.logical_cluster(name).await.unwrap().unwrap().blocks_outbound, is_blocked);
+        assert_eq!(opens_in_earlier_release(&harness, &updated).await, !is_blocked);
+    }
+}
+
+#[tokio::test]
 async fn a_copy_is_private_and_has_suspended_cron_jobs_from_its_first_moment() {
     let harness = Harness::new().await;
     let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "a", "image": "a"}]}});

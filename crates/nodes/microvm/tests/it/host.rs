@@ -78,6 +78,7 @@ pub(crate) fn request(id: &MachineId, scenario: &str) -> NodeRequest {
         labels: BTreeMap::from([("test".to_owned(), scenario.to_owned())]),
         insecure_registries: Vec::new(),
         registry_mirrors: BTreeMap::new(),
+        blocks_outbound: false,
     };
     NodeRequest {
         id: id.clone(),

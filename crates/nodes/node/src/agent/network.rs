@@ -2,10 +2,13 @@
 
 use super::{JoinedNode, Tasks};
 use crate::boot::resolver;
+use crate::control_plane::ControlPlane;
 use crate::net::address::parse_range;
 use crate::net::controller::NetworkController;
+use crate::net::dns_names::RecentNames;
 use crate::net::dns_server::{self, DnsOptions, SharedZone};
 use crate::net::dns_upstream::Resolvers;
+use crate::net::outbound::Outbound;
 use crate::net::pods::PodNetworks;
 use crate::net::{NetworkConfig, cluster, link};
 use ipnet::Ipv4Net;
@@ -13,6 +16,7 @@ use node_api::BootConfig;
 use runtime::BoxError;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::PathBuf;
 
 /// Assigns the node's address, and keeps traffic for other nodes' Pods off the uplink.
 pub(super) fn join_cluster_network(cluster_cidr: Ipv4Net, node_ip: Ipv4Addr, mtu: Option<u32>) -> io::Result<()> {
@@ -27,7 +31,11 @@ pub(super) fn join_cluster_network(cluster_cidr: Ipv4Net, node_ip: Ipv4Addr, mtu
 }
 
 /// Starts the network tasks, and returns the handles through which Pods join the network.
-pub(super) async fn start(node: &JoinedNode, tasks: &mut Tasks) -> Result<(NetworkController, PodNetworks), BoxError> {
+pub(super) async fn start(
+    node: &JoinedNode,
+    pods_cgroup: PathBuf,
+    tasks: &mut Tasks,
+) -> Result<(NetworkController, PodNetworks), BoxError> {
     let JoinedNode { config, client, .. } = node;
     let cluster_dns: Ipv4Addr = config.cluster_dns.parse()?;
     let zone = SharedZone::default();
@@ -45,13 +53,19 @@ pub(super) async fn start(node: &JoinedNode, tasks: &mut Tasks) -> Result<(Netwo
         nameservers: resolver::nameservers(),
     };
     let pod_networks = PodNetworks::new(&network_config, node.cluster_mtu, "/run/netns")?;
-    let controller = NetworkController::new(client.clone());
+    let names = RecentNames::default();
+    let control_plane = ControlPlane::new(client.clone(), &config.node_name);
+    let outbound =
+        Outbound::new(network_config.clone(), pods_cgroup, control_plane, names.clone(), config.blocks_outbound);
+    tasks.spawn("outbound", outbound.clone().run());
+    let mut controller = NetworkController::new(client.clone());
+    controller.outbound = Some(outbound);
     tasks.spawn("network", controller.clone().run(network_config, zone.clone()));
 
     link::Links::open()?.add_address(link::index("lo")?, cluster_dns, 32)?;
     let udp = tokio::net::UdpSocket::bind((cluster_dns, 53)).await?;
     let tcp = tokio::net::TcpListener::bind((cluster_dns, 53)).await?;
-    let dns_options = DnsOptions { resolvers: Resolvers::new(resolver::upstreams()), ..DnsOptions::default() };
+    let dns_options = DnsOptions { resolvers: Resolvers::new(resolver::upstreams()), names, ..DnsOptions::default() };
     tasks.spawn("dns", async move {
         if let Err(error) = dns_server::serve(udp, tcp, zone, dns_options).await {
             tracing::error!(%error, "the DNS server failed");

@@ -3,6 +3,7 @@
 mod readiness;
 
 use super::dns_server::SharedZone;
+use super::outbound::Outbound;
 use super::state::{Cache, Firewall, LocalPod, NetworkState, ReadinessByService, highest_version};
 use super::{NetworkConfig, connection_limits};
 use crate::kernel_features::KernelFeatures;
@@ -15,6 +16,7 @@ use node_api::peers::{self, PeerEvent};
 use runtime::{BoxError, error_chain};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
@@ -33,6 +35,8 @@ pub(crate) struct NetworkController {
     applied: watch::Sender<Result<u64, String>>,
     /// The Services that the DNS zone and the kernel have, or `None` before the first rules.
     readiness: watch::Sender<Option<ReadinessByService>>,
+    /// Absent in tests.
+    pub(crate) outbound: Option<Arc<Outbound>>,
 }
 
 impl NetworkController {
@@ -42,6 +46,7 @@ impl NetworkController {
             state: watch::Sender::default(),
             applied: watch::Sender::new(Ok(0)),
             readiness: watch::Sender::default(),
+            outbound: None,
         }
     }
 
@@ -218,7 +223,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_new_pod_waits_for_policies_that_the_watch_has_not_delivered() {
-        let controller = NetworkController::new(Client::new(std::sync::Arc::new(OnePolicy), "cluster"));
+        let controller = NetworkController::new(Client::new(Arc::new(OnePolicy), "cluster"));
         let wait_briefly = || controller.wait_until_enforced("default", Duration::from_millis(50));
         let mark_applied =
             || controller.applied.send_modify(|applied| *applied = Ok(controller.state.borrow().generation));

@@ -1,6 +1,7 @@
 //! Serves cluster DNS over UDP and TCP, and forwards other queries upstream.
 
 use super::dns::Zone;
+use super::dns_names::RecentNames;
 use super::dns_upstream::{MAX_UDP_BYTES, Resolvers, Transport, read_message, write_message};
 use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::serialize::binary::{BinDecodable, BinEncodable, BinEncoder};
@@ -22,11 +23,18 @@ pub(crate) struct DnsOptions {
     pub(crate) timeout: Duration,
     /// Maximum number of concurrent upstream queries and TCP clients. One Pod gets at most half of them.
     pub(crate) max_concurrent: usize,
+    /// Gets the answers of the upstream resolvers.
+    pub(crate) names: RecentNames,
 }
 
 impl Default for DnsOptions {
     fn default() -> Self {
-        Self { resolvers: Resolvers::default(), timeout: Duration::from_secs(4), max_concurrent: 256 }
+        Self {
+            resolvers: Resolvers::default(),
+            timeout: Duration::from_secs(4),
+            max_concurrent: 256,
+            names: RecentNames::default(),
+        }
     }
 }
 
@@ -166,7 +174,8 @@ impl Exchange {
     async fn finish(mut self, options: &DnsOptions) -> io::Result<Vec<u8>> {
         if let Some(query) = &self.upstream_query {
             let has_alias = !self.response.answers.is_empty();
-            match options.resolvers.forward(query, self.transport, options.timeout).await {
+            let result = options.resolvers.forward(query, self.transport, options.timeout).await;
+            match result.inspect(|response| options.names.record(response)) {
                 Ok(upstream) if !has_alias => return Ok(upstream),
                 Err(code) if !has_alias => self.response.metadata.response_code = code,
                 // The alias is a valid answer even if its target does not resolve.

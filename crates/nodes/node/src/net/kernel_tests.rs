@@ -3,6 +3,7 @@
 
 mod blocked_ranges;
 mod firewall;
+mod outbound;
 mod policies;
 mod services;
 

@@ -7,7 +7,7 @@ mod expressions;
 
 use self::constants::*;
 use super::address::Protocol;
-use super::netlink::{Connection, Message, NETLINK_NETFILTER, flag};
+use super::netlink::{Connection, Message, NETLINK_NETFILTER, find_attribute, flag};
 use ipnet::Ipv4Net;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,6 +17,11 @@ use std::time::Duration;
 
 /// Keeps a list of set elements below the 64 KiB limit of a netlink attribute.
 const ELEMENTS_PER_MESSAGE: usize = 1024;
+/// The size of a key of [`Set::Connections`], whose fields are each padded to four bytes.
+const CONNECTION_KEY_BYTES: u32 = 12;
+const MAX_CONNECTIONS: u32 = 256;
+/// The size of `struct nfgenmsg`.
+const HEADER_BYTES: usize = 4;
 
 /// A netfilter hook, numbered as in `linux/netfilter.h`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +68,8 @@ pub(super) enum Set {
     /// A set that [`Statement::RememberSource`] fills, identified by an arbitrary key. It keeps its elements for as long
     /// as successive rulesets use the key.
     Dynamic(String),
+    /// The set that [`Statement::RememberConnection`] fills.
+    Connections,
 }
 
 /// A condition or an action.
@@ -90,6 +97,14 @@ pub(super) enum Statement {
     OneIn(u32),
     /// Adds the source address to a dynamic set, or restarts its timeout.
     RememberSource(Set, Duration),
+    /// Adds the source address, the destination address and the destination port to [`Set::Connections`], or restarts
+    /// their timeout. The rule ends here if the set is full.
+    RememberConnection(Duration),
+    /// Matches the packets of a socket that was created in the cgroup with this ID, or below it. The root has level 0.
+    FromCgroup {
+        level: u32,
+        id: u64,
+    },
     Dnat(SocketAddrV4),
     /// Translates the destination address, and keeps the port.
     DnatAddress(Ipv4Addr),
@@ -138,10 +153,12 @@ impl Table {
         let mut unused_sets = self.sets.take().unwrap_or_default();
         let mut sets = SetNames::new();
         for statement in chains.iter().flat_map(|chain| &chain.rules).flatten() {
-            if let Statement::InSet(_, set) | Statement::NotInSet(_, set) | Statement::RememberSource(set, _) =
-                statement
-                && !sets.contains_key(set)
-            {
+            let set = match statement {
+                Statement::InSet(_, set) | Statement::NotInSet(_, set) | Statement::RememberSource(set, _) => set,
+                Statement::RememberConnection(_) => &Set::Connections,
+                _ => continue,
+            };
+            if !sets.contains_key(set) {
                 let name = unused_sets.remove(set).unwrap_or_else(|| self.create_set(set, &mut messages));
                 sets.insert(set.clone(), name);
             }
@@ -161,17 +178,32 @@ impl Table {
         Ok(())
     }
 
+    /// Lists the source and the destination of each element of [`Set::Connections`]. Blocks.
+    pub(super) fn remembered_connections(&self) -> io::Result<Vec<(Ipv4Addr, SocketAddrV4)>> {
+        let Some(name) = self.sets.as_ref().and_then(|sets| sets.get(&Set::Connections)) else { return Ok(Vec::new()) };
+        let mut request = table_message(self.name, NFT_MSG_GETSETELEM);
+        request.string(NFTA_SET_ELEM_LIST_SET, name);
+        Ok(Connection::open(NETLINK_NETFILTER)?.dump(request, parse_connections)?.concat())
+    }
+
     /// Appends the messages that create a set, and returns its name.
     fn create_set(&mut self, set: &Set, messages: &mut Vec<Message>) -> String {
         self.last_set_id = self.last_set_id.wrapping_add(1);
         let name = format!("addresses{}", self.last_set_id);
         let (flags, addresses) = match set {
             Set::Fixed(addresses) => (0, addresses.iter().collect()),
-            Set::Dynamic(_) => (NFT_SET_TIMEOUT | NFT_SET_EVAL, Vec::new()),
+            Set::Dynamic(_) | Set::Connections => (NFT_SET_TIMEOUT | NFT_SET_EVAL, Vec::new()),
         };
         let mut message = table_message(self.name, NFT_MSG_NEWSET);
         message.string(NFTA_SET_NAME, &name).be32(NFTA_SET_ID, self.last_set_id).be32(NFTA_SET_FLAGS, flags);
-        message.be32(NFTA_SET_KEY_TYPE, TYPE_IPADDR).be32(NFTA_SET_KEY_LEN, 4);
+        if *set == Set::Connections {
+            message.be32(NFTA_SET_KEY_TYPE, TYPE_CONNECTION).be32(NFTA_SET_KEY_LEN, CONNECTION_KEY_BYTES);
+            message.nested(NFTA_SET_DESC, |description| {
+                description.be32(NFTA_SET_DESC_SIZE, MAX_CONNECTIONS);
+            });
+        } else {
+            message.be32(NFTA_SET_KEY_TYPE, TYPE_IPADDR).be32(NFTA_SET_KEY_LEN, 4);
+        }
         messages.push(message);
         for chunk in addresses.chunks(ELEMENTS_PER_MESSAGE) {
             let mut message = table_message(self.name, NFT_MSG_NEWSETELEM);
@@ -188,6 +220,21 @@ impl Table {
     }
 }
 
+/// Parses one message with elements of [`Set::Connections`].
+fn parse_connections(message: &[u8]) -> Option<Vec<(Ipv4Addr, SocketAddrV4)>> {
+    let mut elements = find_attribute(message.get(HEADER_BYTES..)?, NFTA_SET_ELEM_LIST_ELEMENTS)?;
+    let mut connections = Vec::new();
+    while let Some(element) = find_attribute(elements, NFTA_LIST_ELEM) {
+        let key = find_attribute(find_attribute(element, NFTA_SET_ELEM_KEY)?, NFTA_DATA_VALUE)?;
+        let ([source, destination, [high, low, ..]], []) = key.as_chunks::<4>() else { return None };
+        let port = u16::from_be_bytes([*high, *low]);
+        connections.push((Ipv4Addr::from(*source), SocketAddrV4::new(Ipv4Addr::from(*destination), port)));
+        // An attribute has a header of four bytes.
+        elements = elements.get((4 + element.len()).next_multiple_of(4)..).unwrap_or_default();
+    }
+    Some(connections)
+}
+
 fn batch_marker(kind: u16) -> Message {
     let mut message = Message::new(kind, 0);
     // Family, version, then the subsystem in network byte order.
@@ -200,6 +247,7 @@ fn table_message(table: &str, kind: u8) -> Message {
     let flags = match kind {
         NFT_MSG_DELTABLE | NFT_MSG_DELRULE | NFT_MSG_DELSET => 0,
         NFT_MSG_NEWRULE => flag::CREATE | flag::APPEND,
+        NFT_MSG_GETSETELEM => flag::DUMP,
         _ => flag::CREATE,
     };
     let mut message = Message::new(u16::from_be_bytes([NFNL_SUBSYS_NFTABLES, kind]), flags);

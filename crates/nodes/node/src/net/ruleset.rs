@@ -13,13 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
+pub(super) const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
 const DNS_PORT: u16 = 53;
 
 // The standard priorities of netfilter.
 const RAW: i32 = -300;
 const DESTINATION_NAT: i32 = -100;
-const FILTER: i32 = 0;
+pub(super) const FILTER: i32 = 0;
 const SOURCE_NAT: i32 = 100;
 
 /// An address and port whose connections are distributed over endpoints.
@@ -137,6 +137,13 @@ pub(super) fn build_chains(
 
 /// The rules follow destination NAT, so they also cover a Service whose endpoint is in a blocked range.
 fn blocking_rules(config: &NetworkConfig) -> Vec<Rule> {
+    let mut rules = nameserver_exceptions(config);
+    rules.extend(config.blocked_ranges.iter().map(|range| vec![In(Destination, *range), Statement::Drop]));
+    rules
+}
+
+/// Returns the rules that leave a chain for the queries to the node's DNS servers.
+pub(super) fn nameserver_exceptions(config: &NetworkConfig) -> Vec<Rule> {
     let mut rules = Vec::new();
     for nameserver in &config.nameservers {
         let IpAddr::V4(address) = nameserver else { continue };
@@ -145,7 +152,6 @@ fn blocking_rules(config: &NetworkConfig) -> Vec<Rule> {
             rules.push([is_query, vec![Statement::Return]].concat());
         }
     }
-    rules.extend(config.blocked_ranges.iter().map(|range| vec![In(Destination, *range), Statement::Drop]));
     rules
 }
 

@@ -71,6 +71,11 @@ pub(crate) async fn tunnel_lost(opened_at: Instant) {
     wait_for(move |schedule| schedule.has_lost_tunnel(opened_at)).await;
 }
 
+/// Returns a receiver that changes with each heartbeat.
+pub(crate) fn subscribe() -> watch::Receiver<Schedule> {
+    SCHEDULE.subscribe()
+}
+
 /// The sender is static, so the channel never closes.
 async fn wait_for(condition: impl FnMut(&Schedule) -> bool) {
     let _ = SCHEDULE.subscribe().wait_for(condition).await;

@@ -4,13 +4,13 @@ mod grpc;
 
 use super::engine::Engine;
 use super::worker::{ProbeKind, Report};
+use crate::net::outbound;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use k8s_openapi::api::core::v1::{ContainerPort, ExecAction, HTTPGetAction, LifecycleHandler, Probe, TCPSocketAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use transport::{http1, tls};
@@ -204,14 +204,14 @@ pub(crate) fn resolve_port(port: &IntOrString, ports: Option<&[ContainerPort]>) 
 async fn connect_tcp(action: &TCPSocketAction, target: &Target<'_>) -> Result<(), String> {
     let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(target.pod_ip);
     let port = resolve_port(&action.port, target.ports)?;
-    TcpStream::connect((host, port)).await.map(drop).map_err(|error| format!("dial tcp {host}:{port}: {error}"))
+    outbound::connect((host, port)).await.map(drop).map_err(|error| format!("dial tcp {host}:{port}: {error}"))
 }
 
 async fn http_get(action: &HTTPGetAction, target: &Target<'_>) -> Result<(), String> {
     let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(target.pod_ip);
     let port = resolve_port(&action.port, target.ports)?;
     let request_error = |error: &dyn std::fmt::Display| format!("Get \"http://{host}:{port}\": {error}");
-    let stream = TcpStream::connect((host, port)).await.map_err(|error| request_error(&error))?;
+    let stream = outbound::connect((host, port)).await.map_err(|error| request_error(&error))?;
     let path = match action.path.as_deref().unwrap_or("/") {
         path if path.starts_with('/') => path.to_owned(),
         path => format!("/{path}"),

@@ -67,11 +67,15 @@ async fn create_resources(
     rules.and(volumes)
 }
 
-/// Waits until Services, the Pod's host ports and its NetworkPolicies are in effect.
+/// Waits until Services, the Pod's host ports, its NetworkPolicies and the cluster's outbound setting are in effect.
 async fn install_network_rules(context: &Context, pod: &Pod, pod_ip: Option<Ipv4Addr>) -> Result<(), String> {
     let Some(controller) = &context.network else { return Ok(()) };
     if let Some(address) = pod_ip {
         controller.set_pod(pod, address);
+    }
+    if let Some(outbound) = &controller.outbound {
+        let admitted = outbound.admit(pod, pod_ip).await;
+        admitted.map_err(|error| format!("cannot block the outbound connections of the Pod: {error}"))?;
     }
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     match controller.wait_until_enforced(namespace, context.options.network_sync_timeout).await {

@@ -33,7 +33,7 @@ pub(super) async fn connect_loopback(namespace: Option<PathBuf>, port: u16) -> i
 
 /// Connects to an address from the node's own network.
 pub(super) async fn connect_address(target: SocketAddr) -> io::Result<tokio::net::TcpStream> {
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(target)).await;
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, crate::net::outbound::connect(target)).await;
     let stream = connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     stream.set_nodelay(true)?;
     Ok(stream)

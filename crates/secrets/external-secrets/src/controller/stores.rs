@@ -67,7 +67,8 @@ impl StoreReconciler {
         spec.allows("", &BTreeMap::new())?;
         let references = References { client, store_namespace: &key.namespace, consumer_namespace: "" };
         let check = async {
-            let mut provider = provider::connect(&spec.vault, references, &self.0.vaults, &self.0.options).await?;
+            let mut provider =
+                provider::connect(&spec.vault, references, &self.0.vaults, &*self.0.outbound, &self.0.options).await?;
             let result = provider.check().await;
             provider.close().await;
             result

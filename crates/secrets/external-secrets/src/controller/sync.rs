@@ -168,15 +168,15 @@ impl Refresher<'_> {
         }
         let references =
             References { client: self.client, store_namespace: &key.namespace, consumer_namespace: namespace };
-        let result =
-            match provider::connect(&store_spec.vault, references, &self.context.vaults, &self.context.options).await {
-                Ok(mut provider) => {
-                    let result = Fetched::read_all(spec, reference, &mut *provider).await;
-                    provider.close().await;
-                    result
-                }
-                Err(failure) => Err(failure),
-            };
+        let Context { vaults, outbound, options, .. } = self.context;
+        let result = match provider::connect(&store_spec.vault, references, vaults, &**outbound, options).await {
+            Ok(mut provider) => {
+                let result = Fetched::read_all(spec, reference, &mut *provider).await;
+                provider.close().await;
+                result
+            }
+            Err(failure) => Err(failure),
+        };
         let contradicts_status = match &result {
             Ok(_) => !store.is_ready(),
             Err(failure) => failure.kind == FailureKind::Provider && store.is_ready(),

@@ -160,7 +160,9 @@ impl<W: Work> Run<'_, W> {
         {
             member.check_cluster(self.cluster_name, Some(&cluster), api::account::MemberRole::Admin)?;
         }
-        caller.check_access_change(&cluster, cluster_settings.access).await?;
+        caller.check_access_change(&cluster, cluster_settings.access)?;
+        let openings = cluster_settings.isolation().openings();
+        caller.check_isolation_change(&cluster, openings)?;
         if self.dry_run {
             let output = self.work.write(caller, &cluster, true).await?;
             return Ok(Outcome { output, cluster_created: false, expires_at: cluster.expires_at(), warning: None });
@@ -172,6 +174,7 @@ impl<W: Work> Run<'_, W> {
         }
         let restricted = cluster_settings.restrict_access(&caller.workspace(), cluster.clone()).await?;
         let warning = deploy::access::closed_ports_warning(&cluster, &restricted);
+        openings.apply(&caller.workspace(), &caller.client_of(&cluster), &cluster).await?;
         let output = match self.work.write(caller, &restricted, false).await {
             Err(error) if restricts_access => {
                 return Err(error.kind.with(format!("{}. The cluster is now private", error.message)));
@@ -186,8 +189,11 @@ impl<W: Work> Run<'_, W> {
         let Self { caller, cluster_name, .. } = self;
         let source = self.fork_source().await?;
         let mut settings = self.cluster_settings.clone();
-        let has_expiry = settings.expires_after_seconds.is_some();
-        settings.access = caller.access_of_new(settings.access, source.as_ref(), has_expiry).await?;
+        if let Some(source) = &source {
+            caller.check_openings(source, settings.access, settings.isolation())?;
+        } else if settings.expires_after_seconds.is_some() {
+            settings.access = caller.access_of_expiring(settings.access).await?;
+        }
         // Settings that a first run cannot use must not leave a cluster.
         let output = self
             .work
@@ -203,6 +209,7 @@ impl<W: Work> Run<'_, W> {
                     stopped: false,
                     expires_at: settings.expiry(jiff::Timestamp::now()),
                     access: settings.access,
+                    outbound: settings.outbound,
                     suspend_cron_jobs: settings.suspend_cron_jobs,
                 };
                 transfers(&caller.gateway)?.fork(source, cluster_name, options).await?
@@ -216,13 +223,12 @@ impl<W: Work> Run<'_, W> {
                 created => created?,
             },
         };
-        let warning = if source.is_some() { deploy::access::copy_warning(&created, settings.access) } else { None };
         settings.apply(&caller.workspace(), created, true).await?;
         let cluster = caller.ready_cluster(cluster_name).await?;
         let written = self.work.write(caller, &cluster, false).await;
         let output = written
             .map_err(|error| error.kind.with(format!("{}. The new cluster {cluster_name} remains", error.message)))?;
-        Ok(Outcome { output, cluster_created: true, expires_at: cluster.expires_at(), warning })
+        Ok(Outcome { output, cluster_created: true, expires_at: cluster.expires_at(), warning: None })
     }
 
     async fn fork_source(&self) -> Result<Option<Cluster>> {

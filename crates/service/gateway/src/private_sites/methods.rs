@@ -1,13 +1,14 @@
 //! The methods that read and change the access settings of clusters, and the account's policy for previews.
 
 use crate::auth::Caller;
-use crate::cluster::{ClusterName, check_not_draining, name_of};
+use crate::cluster::{ClusterName, check_not_draining, check_ready, name_of};
 use crate::methods::{Call, Input, datetime};
 use crate::{ErrorKind, Result};
 use api::Cluster;
 use api::access::tickets::{Audience, Subject};
 use api::access::{AccessMode, Credential};
 use deploy::access::{self, Change, NewCredential, Summary};
+use deploy::isolation;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -33,7 +34,17 @@ pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
 pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
     let cluster = named_cluster(&caller, &input).await?;
     let change: Change = input.parse()?;
-    caller.check_access_change(&cluster, change.access).await?;
+    let isolation: isolation::Change = input.parse()?;
+    let changes_only_mode = json!(change) == json!(Change { access: change.access, ..Change::default() });
+    if caller.permissions().is_some() && !changes_only_mode {
+        return Err(ErrorKind::Forbidden.with("no token may change the exceptions of a private cluster; log in"));
+    }
+    caller.check_access_change(&cluster, change.access)?;
+    caller.check_isolation_change(&cluster, isolation)?;
+    if isolation.suspend_cron_jobs.is_some() {
+        check_ready(&cluster)?;
+    }
+    isolation.apply(&caller.workspace(), &caller.client_of(&cluster), &cluster).await?;
     let updated = access::update(&caller.workspace(), &cluster, &change).await?;
     Ok(json!(Summary::of(&updated)?))
 }
@@ -100,13 +111,14 @@ pub(crate) async fn update_policy(Call { caller, input }: Call) -> Result<Value>
     describe_policy(&caller).await
 }
 
-/// The policy changes no existing cluster, so the output lists those that break it.
+/// The policy changes no existing cluster, so the output lists those that it would have made private. By
+/// `isolatesCopies`, a client recognizes a server whose copies are private and open no connections.
 async fn describe_policy(caller: &Caller) -> Result<Value> {
     let is_required = caller.requires_private_previews().await?;
     let mut clusters = caller.clusters().await?;
-    clusters.retain(|cluster| access::counts_as_preview(cluster) && !cluster.is_private());
+    clusters.retain(|cluster| cluster.expires_at().is_some() && !cluster.is_private());
     let public_previews: Vec<&str> = clusters.iter().map(name_of).collect();
-    Ok(json!({"privatePreviews": is_required, "publicPreviews": public_previews}))
+    Ok(json!({"privatePreviews": is_required, "publicPreviews": public_previews, "isolatesCopies": true}))
 }
 
 /// Returns the cluster of `createCluster`, with the access that the input names. Creates it if it is missing.
@@ -119,6 +131,6 @@ pub(crate) async fn ensure_cluster(caller: &Caller, input: &Input) -> Result<Clu
     let Request { name, access: requested } = input.parse()?;
     let cluster = caller.ensure_cluster(&name, true, requested).await?;
     let Some(mode) = requested else { return Ok(cluster) };
-    caller.check_access_change(&cluster, requested).await?;
+    caller.check_access_change(&cluster, requested)?;
     Ok(access::set_mode(&caller.workspace(), cluster, mode).await?)
 }

@@ -1,45 +1,73 @@
-//! Decides which access mode a caller may choose.
+//! Decides who may change the access of a cluster, and who may open a copy.
 //!
 //! Any caller may make a new cluster or a preview private. Only the owner and the cluster's admins may make a permanent
-//! cluster private, or make private data public, whether in the cluster itself or in a fork.
+//! cluster private. To make data public, allow outbound connections or run CronJobs, whether in the cluster itself or in
+//! a fork, a member must be its admin, and a token needs that [`Opening`].
 
 use crate::auth::Caller;
 use crate::cluster::name_of;
-use crate::{Error, ErrorKind, Result};
+use crate::permissions::Opening;
+use crate::{ErrorKind, Result};
 use api::Cluster;
 use api::access::AccessMode;
 use api::account::MemberRole;
+use deploy::isolation;
 
 impl Caller {
-    /// Returns the mode of a new cluster, or `None` if it has that of its `source`, or else is public.
-    pub(crate) async fn access_of_new(
+    /// Returns the mode of a new cluster that has an expiry and is no copy, or `None` for the default.
+    pub(crate) async fn access_of_expiring(&self, requested: Option<AccessMode>) -> Result<Option<AccessMode>> {
+        if !self.requires_private_previews().await? {
+            return Ok(requested);
+        }
+        if requested == Some(AccessMode::Public)
+            && let Some(permissions) = self.permissions()
+        {
+            permissions.check_opening(Opening::Public)?;
+        }
+        Ok(requested.or(Some(AccessMode::Private)))
+    }
+
+    /// Checks that the caller may give these settings to the data of `cluster`, in the cluster itself or in a new fork.
+    pub(crate) fn check_openings(
         &self,
-        requested: Option<AccessMode>,
-        source: Option<&Cluster>,
-        has_expiry: bool,
-    ) -> Result<Option<AccessMode>> {
-        let wants_public = requested == Some(AccessMode::Public);
-        let is_preview = deploy::access::policy_applies(source.is_some(), has_expiry);
-        if is_preview && self.requires_private_previews().await? {
-            return if wants_public { Err(preview_must_be_private()) } else { Ok(Some(AccessMode::Private)) };
+        cluster: &Cluster,
+        access: Option<AccessMode>,
+        isolation: isolation::Change,
+    ) -> Result<()> {
+        let isolation::Change { outbound, suspend_cron_jobs } = isolation.openings();
+        let requested = [
+            (access == Some(AccessMode::Public)).then_some(Opening::Public),
+            outbound.map(|_| Opening::Outbound),
+            suspend_cron_jobs.map(|_| Opening::CronJobs),
+        ];
+        for opening in requested.into_iter().flatten() {
+            if let Some(permissions) = self.permissions() {
+                permissions.check_opening(opening)?;
+            }
+            self.check_cluster_admin(cluster)?;
         }
-        if wants_public && let Some(source) = source {
-            self.check_may_publish(source)?;
-        }
-        Ok(requested)
+        Ok(())
     }
 
     /// Checks that the caller may give an existing cluster the `requested` mode.
-    pub(crate) async fn check_access_change(&self, cluster: &Cluster, requested: Option<AccessMode>) -> Result<()> {
-        let Some(mode) = requested else { return Ok(()) };
-        if mode == AccessMode::Private {
-            return self.check_may_restrict(cluster);
+    pub(crate) fn check_access_change(&self, cluster: &Cluster, requested: Option<AccessMode>) -> Result<()> {
+        match requested {
+            Some(AccessMode::Private) => self.check_may_restrict(cluster),
+            Some(AccessMode::Public) if cluster.is_private() => {
+                self.check_openings(cluster, requested, isolation::Change::default())?;
+                self.check_token_reaches(cluster)
+            }
+            _ => Ok(()),
         }
-        self.check_may_publish(cluster)?;
-        if deploy::access::counts_as_preview(cluster) && self.requires_private_previews().await? {
-            return Err(preview_must_be_private());
+    }
+
+    /// Checks that the caller may apply `change` to an existing cluster.
+    pub(crate) fn check_isolation_change(&self, cluster: &Cluster, change: isolation::Change) -> Result<()> {
+        if change == isolation::Change::default() {
+            return Ok(());
         }
-        Ok(())
+        self.check_openings(cluster, None, change)?;
+        self.check_token_reaches(cluster)
     }
 
     pub(super) async fn requires_private_previews(&self) -> Result<bool> {
@@ -61,16 +89,16 @@ impl Caller {
         self.check_cluster_admin(cluster)
     }
 
-    fn check_may_publish(&self, cluster: &Cluster) -> Result<()> {
-        if !cluster.is_private() {
+    /// A permanent cluster can serve production, even if it was created as a copy.
+    fn check_token_reaches(&self, cluster: &Cluster) -> Result<()> {
+        if self.permissions().is_none() || !deploy::access::is_permanent(cluster) {
             return Ok(());
         }
         let name = name_of(cluster);
-        if self.permissions().is_some() {
-            let message = format!("cluster {name:?} is private, and no token can make it or a fork of it public");
-            return Err(ErrorKind::Forbidden.with(message));
-        }
-        self.check_cluster_admin(cluster)
+        Err(ErrorKind::Forbidden.with(format!(
+            "cluster {name:?} is permanent, and no token can change what it admits or reaches; run `cluster update \
+             {name}` with a login"
+        )))
     }
 
     fn check_cluster_admin(&self, cluster: &Cluster) -> Result<()> {
@@ -79,11 +107,4 @@ impl Caller {
             None => Ok(()),
         }
     }
-}
-
-fn preview_must_be_private() -> Error {
-    ErrorKind::Forbidden.with(
-        "this account requires that its forks and its clusters with an expiry are private; omit the access, or ask an \
-         admin of the account to change its policy",
-    )
 }

@@ -102,7 +102,7 @@ mod long {
         env.start()?;
         site.wait_for("/", 503, WAKE_FAILURE)?;
 
-        env.run(&["cluster", "fork", "app", "copy"])?;
+        env.run(&["cluster", "fork", "app", "copy", "--access=public"])?;
         let (copy, copy_site) = (env.kubectl("copy")?, site_of("copy")?);
         let address =
             format!("--for=jsonpath={{.status.addresses[0].value}}={}", copy_site.host.trim_start_matches("www."));

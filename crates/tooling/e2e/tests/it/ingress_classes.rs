@@ -66,7 +66,7 @@ fn check_fork(env: &TestEnv, source: &Kubectl, site: &Site) -> Result<()> {
         create(source, name, &format!("{host}/*"), &[])?;
         source.until(&format!("ingress/{name}"), |ingress| *address(ingress) == site.host)?;
     }
-    env.run(&["cluster", "fork", "origin", "trial"])?;
+    env.run(&["cluster", "fork", "origin", "trial", "--access=public"])?;
     let fork = env.kubectl("trial")?;
     fork.until("ingress/shop", |ingress| address(ingress).is_string())?;
     let fork_site = Site::of_cluster(&env.root_kubectl().get("cluster/trial")?)?;

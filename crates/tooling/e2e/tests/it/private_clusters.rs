@@ -1,6 +1,9 @@
 //! Private clusters, as `docs/guides/private.md` describes them. The nodes are simulated.
 
 mod commands;
+pub(crate) mod copy_model;
+mod outbound;
+mod outside_service;
 pub(crate) mod shop;
 pub(crate) mod visitors;
 mod way;
@@ -36,7 +39,7 @@ fn a_private_app_and_its_preview_admit_a_share_link_and_no_stranger() -> Result<
     shop.expect(&cookie, 200)?;
 
     let run = cli.run(&format!("deploy {IMAGE} --name shop --cluster pr-1 --fork-of shop --short-name shop-pr-1"))?;
-    ensure!(!run.errors.contains("public copy"), "{run:?}");
+    ensure!(run.errors.contains("cluster update pr-1 --access public"), "{run:?}");
     let preview = Way::to("the preview", site(&run.ok()?)?);
     preview.expect("", 401)?;
     preview.expect(&cookie, 401)?;
@@ -129,13 +132,14 @@ mod long {
         let second = back_up(env)?;
         cli.output("cluster delete shop")?;
         cli.output("cluster delete blog")?;
-        cli.output("cluster create shop")?;
+        cli.output("cluster create other")?;
         back_up(env)?;
         let check = |source: &str, flags: &str, access: &str| -> Result<()> {
-            let summary = cli.output(&format!("cluster restore {source} --backup {first} --as copy {flags}"))?;
+            let summary = cli.output(&format!("cluster restore {source} --backup {first} {flags}"))?;
             assert_eq!(summary.contains("it is private"), access == "private", "{source} {flags}: {summary}");
-            assert_eq!(cli.json("cluster access get copy")?["access"], access, "{source} {flags}");
-            cli.output("cluster delete copy").map(drop)
+            assert_eq!(cli.json(&format!("cluster access get {source}"))?["access"], access, "{source} {flags}");
+            ensure!(!cli.output(&format!("cluster get {source}"))?.contains("--outbound block"));
+            cli.output(&format!("cluster delete {source}")).map(drop)
         };
         check("shop", "", "private")?;
         check("blog", "", "public")?;
@@ -153,19 +157,19 @@ mod long {
             check("blog", "", "private")?;
         }
         check("blog", "--access public", "public")?;
-        cli.output("cluster delete shop")?;
+        cli.output("cluster delete other")?;
         fixture.gateway.env.teardown()
     }
 
     #[test]
-    fn a_token_closes_only_a_preview_and_the_policy_covers_each_fork() -> Result<()> {
+    fn a_token_closes_only_a_preview() -> Result<()> {
         let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
         let cli = &fixture.cli;
         let gateway_url = atproto::http::origin(&fixture.gateway.url);
         let runner = Cli::client(e2e::Artifacts::from_environment()?)?;
         cli.output("cluster create shop")?;
-        cli.output("cluster fork shop copy")?;
-        let token = cli.output("token create all --allow deploy --cluster * --fork-of shop")?;
+        cli.output("cluster fork shop copy --access public")?;
+        let token = cli.output("token create all --allow deploy,public --cluster * --fork-of shop")?;
         let deploy = |flags: &str| {
             let variables = [("SOCIALWEB_GATEWAY", gateway_url.as_str()), ("SOCIALWEB_TOKEN", token.trim())];
             runner.run_with_env(&format!("deploy {IMAGE} --name idle --no-url --no-wait {flags}"), &variables)
@@ -175,13 +179,10 @@ mod long {
             assert_eq!(cli.json(&format!("cluster access get {cluster}"))?["access"], "public");
         }
         deploy("--cluster copy --fork-of shop")?.expect_error("is not a fork that `deploy` has created")?;
-        deploy("--cluster pr-1 --fork-of shop")?.ok()?;
+        deploy("--cluster pr-1 --fork-of shop --access public")?.ok()?;
         deploy("--cluster pr-1 --fork-of shop --access private")?.ok()?;
         assert_eq!(cli.json("cluster access get pr-1")?["access"], "private");
 
-        assert_eq!(cli.json("cluster access policy --private-previews")?["publicPreviews"], json!(["copy"]));
-        cli.output("cluster update copy --access private")?;
-        cli.run("cluster update copy --access public")?.expect_error("this account requires")?;
         for cluster in ["pr-1", "copy", "shop"] {
             cli.output(&format!("cluster delete {cluster}"))?;
         }
@@ -270,6 +271,10 @@ mod long {
             format!("deploy {app} --cluster pr-1 --fork-of shop --access public"),
             "cluster fork shop ci-1 --expires-after 1h --access public".to_owned(),
             "cluster run --fork-of shop --access public -- true".to_owned(),
+        ] {
+            run(&pipeline, &line)?.expect_error("--allow public")?;
+        }
+        for line in [
             "cluster update shop --access public".to_owned(),
             "cluster access update shop --exempt-path /index.html".to_owned(),
             "cluster access update shop --load-balancers open".to_owned(),
@@ -312,8 +317,7 @@ mod long {
         fork.wait_for(&visit, 401)?;
 
         cli.output("cluster access policy --private-previews")?;
-        run(&second, "cluster create ci-2 --expires-after 1h --access public")?
-            .expect_error("this account requires")?;
+        run(&second, "cluster create ci-2 --expires-after 1h --access public")?.expect_error("--allow public")?;
         run(&second, "cluster create ci-2 --expires-after 1h")?.ok()?;
         assert_eq!(cli.json("cluster access get ci-2")?["access"], "private");
         for cluster in ["ci-1", "ci-2", "shop"] {

@@ -111,6 +111,16 @@ fn a_client_writes_to_a_gateway_of_0_1_4_only_if_it_has_private_clusters() -> Re
 }
 
 #[test]
+fn a_client_creates_no_copy_on_a_gateway_that_would_not_isolate_it() -> Result<()> {
+    let stub = StubGateway::start(VERSION)?;
+    stub.take_calls();
+    stub.cli.run("cluster fork a b --expires-after 1h")?.expect_error("cannot block the outside connections")?;
+    let calls = stub.take_calls();
+    ensure!(calls.iter().all(|method| method.starts_with("get")), "{calls:?}");
+    Ok(())
+}
+
+#[test]
 fn a_client_names_the_download_of_a_newer_gateway() -> Result<()> {
     let stub = StubGateway::start("99.0.0")?;
     stub.cli.output("registry remove web:1")?;

@@ -27,7 +27,7 @@ pub(super) async fn register(node: &Node) -> Result<String, BoxError> {
     let mut labels = node_api::node_labels(name, Architecture::NATIVE);
     labels.extend(node.options.labels.clone());
     let object = json!({
-        "metadata": {"name": name, "labels": labels},
+        "metadata": {"name": name, "labels": labels, "annotations": {node_api::outbound::SUPPORT_ANNOTATION: "true"}},
         "spec": {"podCIDR": pod_cidr, "podCIDRs": [pod_cidr]},
         "status": status(node),
     });

@@ -8,7 +8,7 @@ use url::{Host, Url};
 const HOST_IP_FROM_GUEST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
 
 /// Converts the origin that a VM would use to one on loopback. Fails for the address of another host.
-pub(super) fn host_url(guest_url: &str) -> Result<String, BoxError> {
+pub(crate) fn host_url(guest_url: &str) -> Result<String, BoxError> {
     let mut url = Url::parse(guest_url)?;
     if url.host() == Some(Host::Ipv4(HOST_IP_FROM_GUEST)) {
         url.set_host(Some("127.0.0.1"))?;

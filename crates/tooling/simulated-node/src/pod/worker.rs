@@ -5,7 +5,7 @@
 
 use super::state::{Event, PodState};
 use super::{PodStart, containers, environment, items, start_after, status, text, volumes};
-use crate::agent::{Node, backoff, now};
+use crate::agent::{Node, backoff, now, outbound};
 use controller_runtime::{ApiKind, ClientError, DeleteOptions, Patch};
 use k8s_openapi::api::core::v1::Pod;
 use runtime::{Backoff, BoxError, error_chain};
@@ -69,6 +69,7 @@ async fn try_set_up(node: &Node, pod: &PodState) -> Result<containers::Setup, Bo
         let image_id = resolve(node.client.clone(), node.options.name.clone(), object.clone()).await?;
         *pod.image_id.lock() = image_id;
     }
+    Box::pin(outbound::prepare_pod(node)).await;
     let mut setup = containers::Setup::default();
     for spec in items(&object["spec"]["initContainers"]).iter().chain(items(&object["spec"]["containers"])) {
         if let Some(feature) = containers::unsupported_feature(spec) {

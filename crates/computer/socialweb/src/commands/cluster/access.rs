@@ -3,7 +3,7 @@
 pub(crate) mod operations;
 
 use super::backend::Backend;
-use crate::arguments::access::{AccessCommand, CopyFlags, LoadBalancers};
+use crate::arguments::access::{AccessCommand, LoadBalancers};
 use crate::commands::deploy::list_cluster_apps;
 use crate::output::{Format, table};
 use crate::program::PROGRAM;
@@ -74,13 +74,6 @@ pub(super) async fn set_mode(backend: &Backend, name: &str, cluster: Cluster, mo
         eprintln!("warning: {}", printable(&warning));
     }
     Ok(updated)
-}
-
-/// Warns if a new copy of data is public, and the command line has not asked for that.
-pub(super) fn warn_about_public_copy(copy: &Cluster, flags: CopyFlags) {
-    if let Some(warning) = deploy::access::copy_warning(copy, flags.access) {
-        eprintln!("warning: {}", printable(&warning));
-    }
 }
 
 /// Says how to visit a cluster, if it is private. The command has succeeded, so a failed request only omits the note.
@@ -198,16 +191,10 @@ async fn policy(backend: &Backend, output: Format, private_previews: Option<bool
         None => Call::query(&gateway_nsid("getAccessPolicy")),
     };
     let policy: Policy = session.call(&call).await?;
-    if policy.private_previews && !policy.public_previews.is_empty() {
-        eprintln!(
-            "warning: these earlier previews stay public until `{PROGRAM} cluster update NAME --access private`: {}",
-            printable(&policy.public_previews.join(", "))
-        );
-    }
     let text = if policy.private_previews {
-        "new forks and new clusters with an expiry are private"
+        "new copies and new clusters with an expiry are private"
     } else {
-        "previews may be public; --private-previews requires private ones"
+        "new copies are private; --private-previews extends that to all new clusters with an expiry"
     };
     output.print(&policy, || text.to_owned())
 }

@@ -303,14 +303,19 @@ async fn require_supported(root: &Client) -> Result<()> {
     if !version::needs_probe(stated) {
         return Ok(());
     }
-    // Only a server with private clusters validates their mode.
-    let metadata = json!({"generateName": "version-check-", "annotations": {MODE_ANNOTATION: "invalid"}});
+    ensure!(validates_annotation(root, MODE_ANNOTATION).await?, version::server_too_old(Version::current()));
+    Ok(())
+}
+
+/// Whether the local server rejects an invalid value of a Cluster's annotation, as only a release with that setting does.
+pub(super) async fn validates_annotation(root: &Client, key: &str) -> Result<bool> {
+    let metadata = json!({"generateName": "version-check-", "annotations": {key: "invalid"}});
     let cluster = json!({"apiVersion": API_VERSION, "kind": "Cluster", "metadata": metadata});
     let path = format!("{}?dryRun=All", ApiKind::of::<Cluster>().path(""));
     let created: Result<Value, ClientError> = root.post_json(&path, &cluster).await;
     match created {
-        Ok(_) => bail!(version::server_too_old(Version::current())),
-        Err(error) if error.is_invalid() => Ok(()),
+        Ok(_) => Ok(false),
+        Err(error) if error.is_invalid() => Ok(true),
         Err(error) => Err(error.into()),
     }
 }

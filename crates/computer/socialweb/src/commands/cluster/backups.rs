@@ -1,6 +1,5 @@
 //! The commands `cluster backups` and `cluster restore`.
 
-use super::access::warn_about_public_copy;
 use super::backend::Backend;
 use super::copies::client;
 use super::wait_for_new_cluster;
@@ -199,11 +198,15 @@ pub(crate) async fn restore_from_backup(
         "sourceWorkspace": options.from,
     });
     options.copy.add_to(&mut parameters);
-    let mut restored = client.restore_cluster(&parameters).await?;
-    if !options.in_place {
-        warn_about_public_copy(&restored.cluster, options.copy);
+    let is_copy =
+        name != source || options.from.as_deref().is_some_and(|from| from != workspace.unwrap_or(api::account::ROOT));
+    if is_copy || options.copy.isolation.change().outbound == Some(api::outbound::Outbound::Block) {
+        super::isolation::check_server(backend, options.copy).await?;
     }
-    if restored.cluster.is_private() && options.copy.access.is_none() && !replaces_cluster {
+    let mut restored = client.restore_cluster(&parameters).await?;
+    if is_copy {
+        super::isolation::print_copy_note(name, options.copy);
+    } else if restored.cluster.is_private() && options.copy.access.is_none() && !replaces_cluster {
         eprintln!(
             "note: the source was private, or its newest backup cannot be read; `{PROGRAM} cluster update {name} \
              --access public` makes the restored cluster public"

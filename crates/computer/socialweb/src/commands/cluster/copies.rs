@@ -1,9 +1,8 @@
 //! The commands `cluster fork`, `cluster export` and `cluster import`.
 
-use super::access::warn_about_public_copy;
 use super::backend::Backend;
 use super::temporary::TemporaryCluster;
-use super::{expiry_note, wait_for_new_cluster};
+use super::{expiry_note, isolation, wait_for_new_cluster};
 use crate::arguments::access::CopyFlags;
 use crate::arguments::{ExportOptions, ForkOptions, ImportOptions};
 use crate::commands::transfer::TransferClient;
@@ -36,6 +35,7 @@ pub(super) async fn fork(backend: &Backend, paths: &Paths, output: Format, optio
     }
     // This request has better errors for a missing cluster and an ended login.
     backend.get(&options.source).await?;
+    isolation::check_server(backend, options.copy).await?;
     let client = client(backend, paths).await?;
     let started = Instant::now();
     let cluster = client.fork(&options.source, &options.name, options.stopped, options.copy).await?;
@@ -59,6 +59,7 @@ pub(super) async fn export(backend: &Backend, paths: &Paths, output: Format, opt
 pub(super) async fn import(backend: &Backend, paths: &Paths, output: Format, options: ImportOptions) -> Result<()> {
     let ImportOptions { file, name, stopped, default_settings, copy } = options;
     anyhow::ensure!(backend.find(&name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
+    isolation::check_server(backend, copy).await?;
     let client = client(backend, paths).await?;
     let started = Instant::now();
     let cluster = client.import(&file, &name, stopped, default_settings, copy).await;
@@ -74,7 +75,7 @@ async fn report(
     copy: CopyFlags,
     started: Instant,
 ) -> Result<()> {
-    warn_about_public_copy(&cluster, copy);
+    isolation::print_copy_note(name, copy);
     if cluster.is_running() {
         cluster = wait_for_new_cluster(backend, name, cluster).await?;
     }

@@ -2,7 +2,6 @@
 
 mod diagnostics;
 
-use super::access::warn_about_public_copy;
 use super::backend::{Backend, MIN_LOCAL_LIFETIME_SECS, client_inside};
 use super::delete::wait_until_deleted;
 use super::load::LocalImage;
@@ -70,14 +69,16 @@ pub(super) async fn run(
             return Ok(exit_code);
         }
     };
-    if fork_of.is_some() {
-        warn_about_public_copy(&cluster, copy);
-    }
     let result = match signals.unless_received(prepare(backend, paths, &cluster, expires_after, images)).await {
         Ok(Ok(prepared)) => run_command(&cluster, prepared, &command, &signals).await,
         Ok(Err(error)) => Err(error),
         Err(exit_code) => Ok(exit_code),
     };
+    if cluster.blocks_outbound() {
+        let _ = signals
+            .unless_received(super::isolation::print_blocked_connections(backend, name_of(&cluster), false))
+            .await;
+    }
     clean_up(backend, &cluster, &signals).await;
     result
 }

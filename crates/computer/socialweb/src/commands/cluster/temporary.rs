@@ -6,7 +6,7 @@ use crate::commands::transfer::TransferClient;
 use crate::output::StatusLine;
 use crate::paths::Paths;
 use crate::remote::{Session, error_name, gateway_nsid};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use api::Cluster;
 use api::expiry::EXPIRES_AT_ANNOTATION;
 use atproto::xrpc::Call;
@@ -37,6 +37,12 @@ pub(super) struct TemporaryCluster<'a> {
 impl TemporaryCluster<'_> {
     /// The cluster may not be Ready yet.
     pub(super) async fn create(self, backend: &Backend, paths: &Paths) -> Result<Cluster> {
+        if self.fork_of.is_some() {
+            super::isolation::check_server(backend, self.copy).await?;
+        } else {
+            let has_isolation_flags = self.copy.isolation.change() != Default::default();
+            ensure!(!has_isolation_flags, "--outbound and --cronjobs need --fork-of");
+        }
         match backend {
             Backend::Gateway(session) => self.create_on_gateway(session).await,
             Backend::Local(_) => self.create_locally(backend, paths).await,

@@ -47,9 +47,11 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
         return output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests);
     }
     report_cluster(&target.cluster, deployed.cluster_created, options.fork_of.as_deref(), deployed.expires_at);
+    target.report_new_fork(&cluster_settings, deployed.cluster_created);
     report_changes(&deployed);
     if !options.no_wait {
-        Watch { target: &target, paths, deployed: &deployed, flags: &options.wait }.run().await?;
+        let outcome = Watch { target: &target, paths, deployed: &deployed, flags: &options.wait }.run().await;
+        target.report_blocked(outcome).await?;
     }
     if deployed.services.iter().any(|service| service.url.is_some()) {
         print_visit_note(&target.backend, &target.cluster).await;

@@ -2,6 +2,7 @@
 
 use super::{NODE_USER_PREFIX, TunnelHub};
 use crate::request::{RequestContext, ResourceRequest};
+use crate::storage::LogicalClusterRecord;
 use http::{HeaderMap, HeaderValue};
 use node_api::heartbeat::{MIN_INTERVAL, RARE_PINGS_HEADER, REPLY_HEADER, Reply, interval_for};
 use std::time::Duration;
@@ -22,10 +23,11 @@ impl TunnelHub {
     }
 
     /// Adds the reply to the headers of the response to a heartbeat.
-    pub(crate) fn reply_to_heartbeat(&self, cluster: &str, node: &str, headers: &mut HeaderMap) {
+    pub(crate) fn reply_to_heartbeat(&self, cluster: &LogicalClusterRecord, node: &str, headers: &mut HeaderMap) {
         let interval_seconds = self.heartbeat_interval().as_secs();
-        let reply = Reply { interval_seconds, has_tunnel: self.is_connected(cluster, node) };
-        let json = serde_json::to_vec(&reply).expect("a number and a boolean can be encoded");
+        let has_tunnel = self.is_connected(&cluster.name, node);
+        let reply = Reply { interval_seconds, has_tunnel, blocks_outbound: cluster.blocks_outbound };
+        let json = serde_json::to_vec(&reply).expect("a number and booleans can be encoded");
         headers.insert(REPLY_HEADER, HeaderValue::from_bytes(&json).expect("the JSON is printable ASCII"));
     }
 

@@ -4,6 +4,7 @@ use super::staging::NewCluster;
 use crate::storage::encoding::Stored;
 use crate::storage::meta;
 use api::access::{AccessMode, MODE_ANNOTATION};
+use api::outbound::{self, Outbound, SUSPENDED_CRON_JOB_ANNOTATION};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 
@@ -15,7 +16,12 @@ impl NewCluster {
         self.object["metadata"]["annotations"][MODE_ANNOTATION] = mode.as_str().into();
     }
 
-    /// Makes [`Self::stage`] set `spec.suspend` of each CronJob.
+    /// Creates the Cluster with its outbound connections blocked.
+    pub fn block_outbound(&mut self) {
+        self.object["metadata"]["annotations"][outbound::ANNOTATION] = Outbound::Block.as_str().into();
+    }
+
+    /// Makes [`Self::stage`] set `spec.suspend` of each CronJob, and mark those that were not suspended.
     pub fn suspend_cron_jobs(&mut self) {
         self.suspends_cron_jobs = true;
     }
@@ -29,6 +35,10 @@ impl NewCluster {
         for (_, value) in self.content.objects.iter_mut().filter(|(path, _)| path.starts_with(CRON_JOBS_PREFIX)) {
             let Some(stored) = Stored::decode(value)?.object() else { continue };
             let mut cron_job = stored.parse()?;
+            if cron_job["spec"]["suspend"] == true {
+                continue;
+            }
+            cron_job["metadata"]["annotations"][SUSPENDED_CRON_JOB_ANNOTATION] = "true".into();
             meta::object_mut(&mut cron_job, "spec").insert("suspend".into(), true.into());
             *value = kind.encode(&cron_job).bytes();
         }

@@ -7,7 +7,7 @@ const MOCK: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
 const PUBLIC_SERVER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 130);
 
 /// Connects a namespace with both servers to the first node.
-fn add_outside_host(cluster: &mut TestCluster) -> Host {
+pub(super) fn add_outside_host(cluster: &mut TestCluster) -> Host {
     let outside = Host(within_new(Namespace::Network, || File::open("/proc/thread-self/ns/net")).unwrap());
     let connected = cluster.nodes[0].host.enter(|| {
         let mut links = Links::open()?;

@@ -1,10 +1,11 @@
 //! Encodes a rule as nftables expressions: instructions that load packet data into a register, and then test or use it.
 
 use super::constants::*;
-use super::{Field, Rule, SetNames, Statement};
+use super::{Field, Rule, Set, SetNames, Statement};
 use crate::net::netlink::Message;
 use ipnet::Ipv4Net;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 /// The offset of the destination port in a TCP, UDP or SCTP header.
 const DESTINATION_PORT_OFFSET: u32 = 2;
@@ -72,11 +73,21 @@ fn encode_statement(list: &mut Message, statement: &Statement, sets: &SetNames) 
         }
         Statement::RememberSource(set, timeout) => {
             load_address(list, Field::Source);
-            let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-            add_expression(list, "dynset", |data| {
-                data.string(NFTA_DYNSET_SET_NAME, &sets[set]).be32(NFTA_DYNSET_OP, NFT_DYNSET_OP_UPDATE);
-                data.be32(NFTA_DYNSET_SREG_KEY, NFT_REG_1).attribute(NFTA_DYNSET_TIMEOUT, &milliseconds.to_be_bytes());
+            update_set(list, &sets[set], *timeout);
+        }
+        Statement::RememberConnection(timeout) => {
+            // Register 1 consists of the first four 32-bit registers.
+            load_address(list, Field::Source);
+            load_payload_into(list, NFT_REG32_00 + 1, NFT_PAYLOAD_NETWORK_HEADER, Field::Destination as u32, 4);
+            load_payload_into(list, NFT_REG32_00 + 2, NFT_PAYLOAD_TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2);
+            update_set(list, &sets[&Set::Connections], *timeout);
+        }
+        Statement::FromCgroup { level, id } => {
+            add_expression(list, "socket", |data| {
+                data.be32(NFTA_SOCKET_KEY, NFT_SOCKET_CGROUPV2).be32(NFTA_SOCKET_DREG, NFT_REG_1);
+                data.be32(NFTA_SOCKET_LEVEL, *level);
             });
+            compare(list, NFT_CMP_EQ, &id.to_ne_bytes());
         }
         Statement::Dnat(endpoint) => {
             load_immediate(list, NFT_REG_1, &endpoint.ip().octets());
@@ -109,6 +120,15 @@ pub(super) fn add_value(message: &mut Message, kind: u16, value: &[u8]) {
 fn add_expression(list: &mut Message, name: &str, write: impl FnOnce(&mut Message)) {
     list.nested(NFTA_LIST_ELEM, |element| {
         element.string(NFTA_EXPR_NAME, name).nested(NFTA_EXPR_DATA, write);
+    });
+}
+
+/// Adds the key in register 1 to a dynamic set, or restarts its timeout.
+fn update_set(list: &mut Message, name: &str, timeout: Duration) {
+    let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+    add_expression(list, "dynset", |data| {
+        data.string(NFTA_DYNSET_SET_NAME, name).be32(NFTA_DYNSET_OP, NFT_DYNSET_OP_UPDATE);
+        data.be32(NFTA_DYNSET_SREG_KEY, NFT_REG_1).attribute(NFTA_DYNSET_TIMEOUT, &milliseconds.to_be_bytes());
     });
 }
 
@@ -171,8 +191,12 @@ fn load_address(list: &mut Message, field: Field) {
 
 /// Loads `length` bytes into register 1. `base` selects the network header or the transport header.
 fn load_payload(list: &mut Message, base: u32, offset: u32, length: u32) {
+    load_payload_into(list, NFT_REG_1, base, offset, length);
+}
+
+fn load_payload_into(list: &mut Message, register: u32, base: u32, offset: u32, length: u32) {
     add_expression(list, "payload", |data| {
-        data.be32(NFTA_PAYLOAD_DREG, NFT_REG_1).be32(NFTA_PAYLOAD_BASE, base);
+        data.be32(NFTA_PAYLOAD_DREG, register).be32(NFTA_PAYLOAD_BASE, base);
         data.be32(NFTA_PAYLOAD_OFFSET, offset).be32(NFTA_PAYLOAD_LEN, length);
     });
 }

@@ -1,6 +1,6 @@
 // The gateway's methods for private clusters, and the host names on which their share links work.
 
-import { type AccessMode, type Cluster, GATEWAY } from "./gateway";
+import { type AccessMode, type Cluster, type CopyOptions, GATEWAY } from "./gateway";
 import { getJson, postJson, withQuery } from "./http";
 
 const LINK_PATH = "/.well-known/socialweb-computer/share";
@@ -29,28 +29,26 @@ export interface ClusterAccess extends AccessSettings {
   credentials: Credential[];
 }
 
-export interface AccessPolicy {
-  privatePreviews: boolean;
-  /** The previews that are public. The policy changes no existing cluster. */
-  publicPreviews: string[];
-}
-
 export const clusterAccess = {
   get: (cluster: string, signal: AbortSignal) =>
     getJson<ClusterAccess>(withQuery(`${GATEWAY}.getClusterAccess`, { cluster }), signal),
-  update: (cluster: string, change: Partial<AccessSettings>) =>
+  update: (cluster: string, change: Partial<AccessSettings> & CopyOptions) =>
     postJson(`${GATEWAY}.updateClusterAccess`, { cluster, ...change }),
   createCredential: (cluster: string, input: { kind: CredentialKind; name: string; ttlSeconds?: number }) =>
     postJson<{ credential: Credential; token: string }>(`${GATEWAY}.createAccessCredential`, { cluster, ...input }),
   revokeCredential: (cluster: string, id: string) => postJson(`${GATEWAY}.revokeAccessCredential`, { cluster, id }),
-  getPolicy: (signal?: AbortSignal) => getJson<AccessPolicy>(`${GATEWAY}.getAccessPolicy`, signal),
-  updatePolicy: (privatePreviews: boolean) => postJson(`${GATEWAY}.updateAccessPolicy`, { privatePreviews }),
 };
 
 /** As on the server, an unknown mode counts as private. */
 export function isPrivate(cluster?: Cluster): boolean {
   const mode = cluster?.metadata.annotations?.["access.socialweb.computer/mode"];
   return mode !== undefined && mode !== "public";
+}
+
+/** As on the server, an unknown setting blocks. */
+export function blocksOutbound(cluster?: Cluster): boolean {
+  const setting = cluster?.metadata.annotations?.["access.socialweb.computer/outbound"];
+  return setting !== undefined && setting !== "allow";
 }
 
 /** Whether `host` is one of the cluster's granted, short or verified names. Those below its subdomain are not listed. */

@@ -44,6 +44,7 @@ export interface Cluster extends KubeObject {
     conditions?: Condition[];
     rentals?: Rental[];
     ingressUrl?: string;
+    blockedDestinations?: string[];
     loadBalancers?: { namespace: string; service: string; servicePort: number; port: number }[];
     sleep?: { phase: "Asleep" | "Waking" | "WakeFailed" };
   };
@@ -67,9 +68,10 @@ export interface Backup {
 
 export type AccessMode = "private" | "public";
 
+/** By default, a copy is private, opens no outside connections and has suspended CronJobs. */
 export interface CopyOptions {
-  /** By default, a copy has the access of its source. */
   access?: AccessMode;
+  outbound?: "allow" | "block";
   suspendCronJobs?: boolean;
 }
 

@@ -5,9 +5,12 @@ import { getJson, postJson } from "./http";
 
 export const ACTIONS = ["deploy", "delete", "push", "test"] as const;
 export type TokenAction = (typeof ACTIONS)[number];
+export const OPENINGS = ["public", "outbound", "cronjobs"] as const;
+export type TokenOpening = (typeof OPENINGS)[number];
 
 interface Rights {
   actions: TokenAction[];
+  opens?: TokenOpening[];
   clusters: string[];
   forkSources: string[];
   images: string[];

@@ -4,17 +4,18 @@ import { isPrivate } from "../api/access";
 import type { AccessMode, Cluster, CopyOptions } from "../api/gateway";
 import { Fragment, h } from "../core/dom";
 import { Checkbox, bind } from "../ui/controls";
-import { Badge, Notice } from "../ui/display";
+import { Badge } from "../ui/display";
 
 /** An empty choice leaves the decision to the server. */
 export type AccessChoice = AccessMode | "";
 
 export interface CopyForm {
   access: AccessChoice;
-  suspendCronJobs: boolean;
+  allowsOutbound: boolean;
+  runsCronJobs: boolean;
 }
 
-export const COPY_DEFAULTS: CopyForm = { access: "", suspendCronJobs: false };
+export const COPY_DEFAULTS: CopyForm = { access: "", allowsOutbound: false, runsCronJobs: false };
 
 export function AccessBadge({ cluster }: { cluster?: Cluster }) {
   return cluster && <Badge label={isPrivate(cluster) ? "Private" : "Public"} tone="neutral" />;
@@ -38,24 +39,25 @@ export function AccessField(props: { id: string; form: { access: string }; defau
   );
 }
 
-/** The fields of a fork, an import or a restore. Only the server knows the access in an archive or a backup. */
+/** The fields of a fork, an import or a restore under another name. */
 export function CopyFields({ form, defaultLabel }: { form: CopyForm; defaultLabel?: string }) {
   return (
     <>
       <AccessField id="copy-access" form={form} defaultLabel={defaultLabel} />
-      {form.access !== "private" && (
-        <Notice tone="warning">
-          {form.access === "public" ? "This is a public copy: " : "If the source was public, so is the copy: "}
-          all visitors can reach its data through its URLs and LoadBalancers.
-        </Notice>
-      )}
-      <Checkbox state={form} name="suspendCronJobs">
-        Suspend its CronJobs
+      <Checkbox state={form} name="allowsOutbound">
+        Let the copy open outside connections
+      </Checkbox>
+      <Checkbox state={form} name="runsCronJobs">
+        Run the copy's CronJobs
       </Checkbox>
     </>
   );
 }
 
-export function toCopyOptions({ access, suspendCronJobs }: CopyForm): CopyOptions {
-  return { access: access || undefined, suspendCronJobs };
+export function toCopyOptions({ access, allowsOutbound, runsCronJobs }: CopyForm): CopyOptions {
+  return {
+    access: access || undefined,
+    outbound: allowsOutbound ? "allow" : undefined,
+    suspendCronJobs: runsCronJobs ? false : undefined,
+  };
 }

@@ -1,17 +1,17 @@
 // The dialogs that fork, export, import and restore a cluster.
 
-import { clusterAccess, isPrivate } from "../api/access";
+import { isPrivate } from "../api/access";
 import { type Account, findCluster } from "../api/account";
 import { type Backup, type CopyOptions, gateway } from "../api/gateway";
 import { ResponseError } from "../api/http";
-import { h, redraw } from "../core/dom";
+import { h } from "../core/dom";
 import { formatDate } from "../core/format";
 import { clusterLink } from "../core/router";
 import { Checkbox, Field, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { saveUrl } from "../ui/export";
 import { toastUntilDismissed } from "../ui/toast";
-import { COPY_DEFAULTS, CopyFields, type CopyForm, toCopyOptions } from "./access-choice";
+import { AccessField, COPY_DEFAULTS, CopyFields, type CopyForm, toCopyOptions } from "./access-choice";
 import { NameField, checkNewName, hasCluster } from "./cluster-actions";
 
 async function openCluster(account: Account, name: string): Promise<void> {
@@ -20,17 +20,7 @@ async function openCluster(account: Account, name: string): Promise<void> {
 }
 
 export function openForkDialog(account: Account, source: string): void {
-  const form: CopyForm & { name: string } = {
-    ...COPY_DEFAULTS,
-    name: "",
-    access: isPrivate(findCluster(account, source)) ? "private" : "public",
-  };
-  async function applyPolicy() {
-    if ((await clusterAccess.getPolicy()).privatePreviews) form.access = "private";
-    redraw();
-  }
-  // The gateway enforces the policy, and explains a refusal.
-  applyPolicy().catch(() => undefined);
+  const form: CopyForm & { name: string } = { ...COPY_DEFAULTS, name: "", access: "private" };
   openDialog({
     title: `Fork ${source}`,
     description:
@@ -58,7 +48,7 @@ export function openExportDialog(name: string): void {
 }
 
 export function openImportDialog(account: Account): void {
-  const form = { ...COPY_DEFAULTS, name: "" };
+  const form: CopyForm & { name: string } = { ...COPY_DEFAULTS, name: "", access: "private" };
   let archive: File | undefined;
   const select = (event: Event) => (archive = (event.target as HTMLInputElement).files?.[0]);
   openDialog({
@@ -67,7 +57,7 @@ export function openImportDialog(account: Account): void {
     fields: () => [
       <NameField form={form} />,
       <Field id="archive" label="Archive" type="file" required onchange={select} />,
-      <CopyFields form={form} defaultLabel="As in the archive" />,
+      <CopyFields form={form} />,
     ],
     submitLabel: "Import cluster",
     submit: async () => {
@@ -128,7 +118,7 @@ export function openRestoreDialog(account: Account, backup: Backup): void {
       "starts their workloads. No cluster is replaced, and earlier kubeconfigs do not work in the new one.",
     fields: () => [
       <NameField form={form} />,
-      <CopyFields form={copy} defaultLabel="As its source" />,
+      <CopyFields form={copy} defaultLabel="Private, or as before under its own name" />,
       <Checkbox state={form} name="stopped">
         Create it stopped
       </Checkbox>,
@@ -178,7 +168,7 @@ export function openRestoreInPlaceDialog(account: Account, backup: Backup): void
         "Its earlier kubeconfigs, tokens and share links do not work.",
     fields: () => [
       exists && <Field id="name" label={`Type “${name}” to confirm`} {...bind(confirmation, "name")} />,
-      !exists && <CopyFields form={copy} defaultLabel="As before" />,
+      !exists && <AccessField id="copy-access" form={copy} defaultLabel="As before" />,
       publication.isOffered && (
         <Checkbox state={publication} name="isAccepted">
           Make the data public, even if it was private

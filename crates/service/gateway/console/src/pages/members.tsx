@@ -14,7 +14,6 @@ import { openDialog } from "../ui/dialog";
 import { Age, Card, Notice, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
 import { WHOLE_ACCOUNT, createInvitationsCard } from "./member-invitations";
-import { createPreviewPolicyCard } from "./preview-policy";
 
 const POLL_INTERVAL_MS = 10_000;
 const ADOPT_LABEL = "Keep what they created, and make it mine";
@@ -25,7 +24,6 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
   const list = new Poller(lifetime, members.list, POLL_INTERVAL_MS);
   const scopes = () => [WHOLE_ACCOUNT, ...(account.value?.clusters.map(({ metadata }) => metadata.name) ?? [])];
   const invitations = new Outlet(lifetime);
-  const previewPolicyCard = createPreviewPolicyCard(lifetime);
   let report: AccessReport | undefined;
 
   function openAddDialog() {
@@ -135,7 +133,6 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
           ))}
         </Card>
         {invitationsCard()}
-        {previewPolicyCard()}
       </div>
     );
   };

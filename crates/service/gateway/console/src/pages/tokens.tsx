@@ -1,7 +1,7 @@
 // The Tokens page: the tokens and OIDC rules of pipelines, with their authors.
 
 import { needsRole } from "../api/roles";
-import { ACTIONS, type NewToken, type Token, type TokenAction, tokens } from "../api/tokens";
+import { ACTIONS, type NewToken, OPENINGS, type Token, type TokenAction, type TokenOpening, tokens } from "../api/tokens";
 import { Fragment, type View, h } from "../core/dom";
 import { formatDate } from "../core/format";
 import { Poller } from "../core/poller";
@@ -21,6 +21,11 @@ const ACTION_LABELS: Record<TokenAction, string> = {
   delete: "Delete apps and clusters",
   push: "Push images",
   test: "Create and use test clusters",
+};
+const OPENING_LABELS: Record<TokenOpening, string> = {
+  public: "Make its copies public",
+  outbound: "Let its copies open outside connections",
+  cronjobs: "Run the CronJobs of its copies",
 };
 
 const patterns = (text: string) => text.split(/[\s,]+/).filter(Boolean);
@@ -62,6 +67,7 @@ export function createTokensPage(lifetime: AbortSignal): View {
   function openCreateDialog() {
     const form = { name: "", clusters: "", forkSources: "", images: "", days: "90" };
     const allowed: Record<TokenAction, boolean> = { deploy: false, delete: false, push: false, test: false };
+    const opens: Record<TokenOpening, boolean> = { public: false, outbound: false, cronjobs: false };
     openDialog({
       title: "New token",
       description: "Name each cluster or image, or a prefix that ends in *. Without an action, the token only reads.",
@@ -71,6 +77,11 @@ export function createTokensPage(lifetime: AbortSignal): View {
           {ACTIONS.map((action) => (
             <Checkbox state={allowed} name={action}>
               {ACTION_LABELS[action]}
+            </Checkbox>
+          ))}
+          {OPENINGS.map((opening) => (
+            <Checkbox state={opens} name={opening}>
+              {OPENING_LABELS[opening]}
             </Checkbox>
           ))}
           <Field id="token-clusters" label="Clusters" placeholder="pr-*" {...bind(form, "clusters")} />
@@ -97,6 +108,7 @@ export function createTokensPage(lifetime: AbortSignal): View {
         created = await tokens.create({
           name: form.name.trim(),
           actions: ACTIONS.filter((action) => allowed[action]),
+          opens: OPENINGS.filter((opening) => opens[opening]),
           clusters: patterns(form.clusters),
           forkSources: patterns(form.forkSources),
           images: patterns(form.images),
@@ -153,7 +165,7 @@ export function createTokensPage(lifetime: AbortSignal): View {
               columns={{
                 Name: ({ name }) => <strong>{name}</strong>,
                 Author: ({ author }) => <Author author={author} />,
-                Allows: ({ actions }) => actions.join(", ") || "read",
+                Allows: ({ actions, opens = [] }) => [...actions, ...opens].join(", ") || "read",
                 In: (token) => <Scope token={token} />,
                 Credential: (token) => <Credential token={token} />,
                 Expires: ({ expiresAt }) => formatDate(expiresAt),

@@ -1,12 +1,14 @@
 // The cards of the Access tab that make a cluster private or public, and edit its exceptions.
 
 import { type ClusterAccess, clusterAccess } from "../api/access";
+import { findCluster } from "../api/account";
 import { needsRole } from "../api/roles";
 import { Fragment, type View, h } from "../core/dom";
 import { Poller } from "../core/poller";
 import { Button, Checkbox, TextArea, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Card, Notice, whenLoaded } from "../ui/display";
+import { OutboundCard } from "./outbound";
 import { createShareLinksCard } from "./share-links";
 import type { TabContext } from "./tab";
 
@@ -92,6 +94,7 @@ export function createVisitorCards(context: TabContext): View {
         {whenLoaded(settings, describe)}
       </Card>
       {shareLinksCard()}
+      <OutboundCard name={name} cluster={findCluster(account, name)} update={update} />
     </>
   );
 }

@@ -14,6 +14,7 @@ use api::expiry::{EXPIRES_AT_ANNOTATION, TEST_TOKEN_ANNOTATION};
 use api::{API_VERSION, Cluster};
 use controller_runtime::{DeleteOptions, Patch};
 use data_encoding::HEXLOWER;
+use deploy::isolation;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -32,16 +33,14 @@ struct Request {
     expires_after_seconds: u32,
     #[serde(default)]
     spec: Map<String, Value>,
-    access: Option<AccessMode>,
-    #[serde(default)]
-    suspend_cron_jobs: bool,
 }
 
 /// `createTemporaryCluster`.
 pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
-    let Request { name, fork_of, expires_after_seconds, mut spec, access, suspend_cron_jobs } = input.parse()?;
-    if suspend_cron_jobs && fork_of.is_none() {
-        return Err(Error::invalid("only a fork can start with suspended CronJobs; name its source"));
+    let Request { name, fork_of, expires_after_seconds, mut spec } = input.parse()?;
+    let mut options: CopyOptions = input.parse()?;
+    if options.isolation() != isolation::Change::default() && fork_of.is_none() {
+        return Err(Error::invalid("the settings for outbound connections and CronJobs need a fork; name its source"));
     }
     spec.retain(|_, section| section.as_object().is_none_or(|fields| !fields.is_empty()));
     check_lifetime(expires_after_seconds, caller.token().is_some())?;
@@ -58,16 +57,16 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
         Some(source) => Some(caller.temporary_fork_source(source).await?),
         None => None,
     };
-    let access = caller.access_of_new(access, source.as_ref(), true).await?;
+    match &source {
+        Some(source) => caller.check_openings(source, options.access, options.isolation())?,
+        None => options.access = caller.access_of_expiring(options.access).await?,
+    }
     if let Err(error) = loaded_images::remove_unused(&caller).await {
         tracing::warn!(did = %caller.account.did, %error, "cannot remove the loaded images of deleted clusters");
     }
 
     let expires_at = Timestamp::now() + SignedDuration::from_secs(expires_after_seconds.into());
     let mut annotations = BTreeMap::from([(EXPIRES_AT_ANNOTATION.to_owned(), format!("{expires_at:.0}"))]);
-    if let Some(source) = &source {
-        annotations.insert(deploy::access::FORK_SOURCE_ANNOTATION.to_owned(), name_of(source).to_owned());
-    }
     if let Some(token) = caller.token() {
         let _lock = caller.gateway.lock_account(&caller.account.did).await;
         // A revocation may have finished while this call waited.
@@ -78,14 +77,14 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     let mut cluster = match &source {
         Some(source) => {
             check_not_draining(source)?;
-            let options = CopyOptions { stopped: false, expires_at: Some(expires_at), access, suspend_cron_jobs };
+            let options = CopyOptions { stopped: false, expires_at: Some(expires_at), ..options };
             transfers(&caller.gateway)?.fork(source, &name, options).await?
         }
         None => {
             let mut cluster = Cluster { api_version: API_VERSION.into(), kind: "Cluster".into(), ..Cluster::default() };
             cluster.metadata.name = Some(name.clone());
             cluster.metadata.annotations = Some(annotations.clone());
-            if access == Some(AccessMode::Private) {
+            if options.access == Some(AccessMode::Private) {
                 cluster.set_access_mode(AccessMode::Private);
             }
             caller.workspace().create(&cluster).await?

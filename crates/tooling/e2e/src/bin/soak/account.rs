@@ -345,7 +345,9 @@ impl<'a> Account<'a> {
                 let replicas = &self.deployment.replicas;
                 return self.restore(&replicas[attempts % replicas.len()], step, &source.cluster, &name);
             }
-            self.session.call("forkCluster", &json!({"source": source.cluster, "name": name})).map(drop)
+            self.session
+                .call("forkCluster", &json!({"source": source.cluster, "name": name, "access": "public"}))
+                .map(drop)
         })?;
         let index = self.connect(&name, source.content.clone())?;
         self.applications[index].verify()
@@ -357,8 +359,9 @@ impl<'a> Account<'a> {
         let source = &self.applications[index];
         let script = format!("mkdir -p /www; echo {name} > /www/index.html; httpd -f -p 80 -h /www");
         let input = json!({
-            "cluster": name, "forkOf": source.cluster, "expiresAfterSeconds": 86_400, "name": "web", "image": e2e::IMAGE,
-            "port": 80, "command": ["sh", "-c", script], "shortName": format!("preview-{}", self.name.replace('.', "-")),
+            "cluster": name, "forkOf": source.cluster, "access": "public", "expiresAfterSeconds": 86_400, "name": "web",
+            "image": e2e::IMAGE, "port": 80, "command": ["sh", "-c", script],
+            "shortName": format!("preview-{}", self.name.replace('.', "-")),
         });
         let started_at = Instant::now();
         let deployed = self.call("deployImage", &input)?;
@@ -405,8 +408,8 @@ impl<'a> Account<'a> {
 
     /// An account may start only a few restores in an hour. After those, it asks the operator.
     fn restore(&self, replica: &Host, step: Step, source: &str, name: &str) -> Result<()> {
-        let mut input = json!({"source": source, "name": name});
-        let mut query = format!("source={source}&name={name}");
+        let mut input = json!({"source": source, "name": name, "access": "public"});
+        let mut query = format!("source={source}&name={name}&access=public");
         // The default is the last moment. A backup that has just been taken may be newer, and has the same keys.
         if step == Step::BackUp {
             let id = replica.back_up()?;

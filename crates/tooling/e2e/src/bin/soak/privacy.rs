@@ -20,7 +20,10 @@ pub(crate) fn fork_and_visit(journal: &Journal, owner: &Session, source: &str, c
         // The response to an earlier attempt may have been lost.
         let read = || owner.call("getCluster", &json!({"name": cluster}));
         if read().is_err() {
-            owner.call("forkCluster", &json!({"source": source, "name": cluster, "access": "private"}))?;
+            owner.call("forkCluster", &json!({"source": source, "name": cluster}))?;
+        }
+        if read()?["cluster"]["metadata"]["annotations"][api::outbound::ANNOTATION] != "block" {
+            return Err(Violation(format!("the fork {cluster} may open outside connections")).into());
         }
         Ok(string(&read()?["cluster"]["status"]["ingressUrl"])?.parse()?)
     })?;

@@ -72,7 +72,7 @@ impl Project<'_> {
         // The source's application has the subdomain, and the certificate covers no name below it.
         services[2]["shortName"] = self.short_name.into();
         json!({
-            "cluster": self.cluster, "forkOf": self.source, "expiresAfterSeconds": 86_400,
+            "cluster": self.cluster, "forkOf": self.source, "expiresAfterSeconds": 86_400, "access": "public",
             "name": "shop", "services": services,
         })
     }

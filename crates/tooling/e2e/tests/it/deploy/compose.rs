@@ -223,7 +223,7 @@ fn print_wake_times(kubectl: &Kubectl, requested_at: Timestamp) -> Result<()> {
 }
 
 fn check_preview(shop: &Shop, source: &Site) -> Result<()> {
-    let preview = site(&shop.deploy("--cluster pr-1 --fork-of shop")?.ok()?)?;
+    let preview = site(&shop.deploy("--cluster pr-1 --fork-of shop --access public")?.ok()?)?;
     assert_ne!(preview.host, source.host);
     ready_pods(&shop.kubectl("pr-1")?)?;
     preview.expect("/version", 200, "version 3")?;

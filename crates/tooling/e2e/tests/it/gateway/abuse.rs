@@ -222,7 +222,7 @@ mod long {
         domain.expect("/", 403, OFFLINE_PAGE)?;
 
         // The name stays offline without an owner, and in a copy.
-        cli.output("cluster fork shop copy")?;
+        cli.output("cluster fork shop copy --access public")?;
         gateway.env.run(&["admin", "ingress", "revoke", DOMAIN])?;
         until("the end of the notice", WAIT_TIMEOUT, || Ok(!cli.output("cluster get shop")?.contains("phishing")))?;
         domain.expect("/", 403, OFFLINE_PAGE)?;

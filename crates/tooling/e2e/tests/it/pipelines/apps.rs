@@ -97,7 +97,7 @@ mod long {
         let settings = "--port 80 --env ROW=one --memory 32Mi --cpu 0.05 --health-path /index.html";
         deploy_script(&cli, &format!("{flags} {settings}"), script)?.ok()?;
 
-        let preview = format!("{flags} --cluster pr-1 --fork-of shop --expires-after 1h");
+        let preview = format!("{flags} --cluster pr-1 --fork-of shop --expires-after 1h --access public");
         let site = site(&cli.output(&format!("deploy {preview} --env ROW=two"))?)?;
         site.expect("/", 200, "two")?;
         let follower = cli.stream(&format!("{local} app logs shop --cluster pr-1 --follow"))?;

@@ -118,12 +118,14 @@ fn a_project_changes_only_what_has_changed_sleeps_and_has_previews() -> Result<(
     }
     check_start_order(&kubectl)?;
 
-    let token = cli.output("token create previews --allow deploy --cluster pr-* --fork-of shop")?;
+    let token = cli.output("token create previews --allow deploy,public --cluster pr-* --fork-of shop")?;
     let runner = Runner::new(&fixture)?;
     set_version(&mut file, &["migrate", "web"], "3");
     write_project(&runner.cli.home().join("other"), &file, "third")?;
     runner.run(&token, "deploy ./other")?.expect_error("this token")?;
-    let url = runner.run(&token, "deploy ./other --cluster pr-1 --fork-of shop --short-name shop-pr-1")?.ok()?;
+    let url = runner
+        .run(&token, "deploy ./other --cluster pr-1 --fork-of shop --short-name shop-pr-1 --access public")?
+        .ok()?;
     ensure!(url.contains("//shop-pr-1."), "{url}");
     site(&url)?.expect("/", 200, &format!("V=3 {url}third"))?;
     let run = runner.run(&token, "app run migrate --cluster pr-1 -- cat /schema/migrations /missing")?;
@@ -291,7 +293,7 @@ mod long {
             cli.command("app run web --cluster shop -- sh -c").arg("echo begun; sleep infinity"),
         )?;
         command.wait_for_output("begun", WAIT_TIMEOUT)?;
-        cli.output("cluster fork shop copy")?;
+        cli.output("cluster fork shop copy --access public")?;
         ensure!(
             cli.kubectl("copy-kubeconfig", "copy")?
                 .list(&["jobs", "--selector=socialweb.computer/command-of=web"])?
@@ -301,7 +303,8 @@ mod long {
         site(&url)?.wait_for("/", 200, &url)?;
         // A reviewer would take the source's release for that of the pull request.
         set_version(&mut broken, &["migrate"], "wrong");
-        deploy(&broken, "second", "--cluster pr-1 --fork-of shop")?.expect_error("migrate has failed")?;
+        deploy(&broken, "second", "--cluster pr-1 --fork-of shop --access public")?
+            .expect_error("migrate has failed")?;
         assert_eq!(cli.json("app get web --cluster pr-1")?["readyPods"], json!([]));
         site(&deploy(&file, "fixed", "--cluster pr-1 --fork-of shop")?.ok()?)?.expect("/", 200, "fixed")?;
 

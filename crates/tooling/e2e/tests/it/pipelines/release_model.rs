@@ -218,7 +218,7 @@ impl Sequence<'_> {
         let source = self.model.clone();
         let change = self.new_version();
         let preview = format!("{}-pr", self.cluster);
-        let client = self.start(&change, &format!("--cluster {preview} --fork-of {}", self.cluster))?;
+        let client = self.start(&change, &format!("--cluster {preview} --fork-of {} --access public", self.cluster))?;
         let (status, output) = client.wait(2 * WAIT_TIMEOUT)?;
         ensure!(status.success(), "{output}");
         self.apply_to_model(&change);

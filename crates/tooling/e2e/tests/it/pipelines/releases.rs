@@ -137,7 +137,8 @@ mod long {
         cli.output("cluster sleep shop")?;
         deploy_script(cli, &format!("{app} --env V=asleep"), THIRD_ATTEMPT)?.ok()?;
         production.expect("/", 200, "V=asleep")?;
-        let preview = site(&cli.output(&format!("deploy {app} --cluster pr-1 --fork-of shop --env V=preview"))?)?;
+        let preview =
+            site(&cli.output(&format!("deploy {app} --cluster pr-1 --fork-of shop --env V=preview --access public"))?)?;
         preview.expect("/", 200, "V=preview")?;
 
         // A reviewer would take the source's release for that of the pull request.

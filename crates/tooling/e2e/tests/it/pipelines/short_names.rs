@@ -28,7 +28,7 @@ mod long {
         assert_eq!(exec("echo damaged > /data/order; exit 3")?.status.code(), Some(3));
         site(&url)?.expect("/order", 200, "damaged")?;
 
-        cli.output("cluster fork shop trial")?;
+        cli.output("cluster fork shop trial --access public")?;
         let copied = cli.json("app get shop --cluster trial")?;
         site(&string(&copied["url"])?)?.wait_for("/order", 200, "damaged")?;
         cli.output("cluster delete trial")?;

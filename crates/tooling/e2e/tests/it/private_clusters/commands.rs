@@ -55,7 +55,7 @@ mod long {
     }
 
     #[test]
-    fn each_copy_takes_its_access_and_suspends_its_cron_jobs() -> Result<()> {
+    fn each_copy_has_the_protections_that_no_flag_lifts() -> Result<()> {
         on_both_targets(|client| {
             client.output("cluster create source")?;
             client.kubectl("source")?.run_ok(&[
@@ -76,16 +76,26 @@ mod long {
                 "cluster restore source --as copy".to_owned(),
                 format!("deploy {IMAGE} --name idle --no-url --no-wait --cluster copy --fork-of source"),
             ] {
-                for (flags, access, is_warned) in [
-                    ("", "public", true),
-                    ("--access public", "public", false),
-                    ("--access private --suspend-cronjobs", "private", false),
-                ] {
+                let check = |is_open: bool| {
+                    let description = client.output("cluster get copy")?;
+                    let protections = [
+                        description.contains("--access private"),
+                        description.contains("--outbound block"),
+                        client.kubectl("copy")?.get("cronjob/mail")?["spec"]["suspend"] == true,
+                    ];
+                    ensure!(protections == [!is_open; 3], "{command}: {protections:?}");
+                    Ok(())
+                };
+                let openings = "--access public --outbound allow --cronjobs run";
+                for flags in ["", openings, "--access private --suspend-cronjobs"] {
                     let run = client.run(&format!("{command} {flags}"))?;
-                    ensure!(run.status.success() && run.errors.contains("is a public copy") == is_warned, "{run:?}");
-                    assert_eq!(client.settings("copy")?["access"], access, "{run:?}");
-                    let is_suspended = client.kubectl("copy")?.get("cronjob/mail")?["spec"]["suspend"] == true;
-                    assert_eq!(is_suspended, flags.contains("--suspend-cronjobs"), "{run:?}");
+                    let has_note = run.errors.contains("cluster update copy --outbound allow");
+                    ensure!(run.status.success() && has_note == (flags != openings), "{run:?}");
+                    check(flags == openings)?;
+                    if flags.is_empty() {
+                        client.output(&format!("cluster update copy {openings}"))?;
+                        check(true)?;
+                    }
                     client.output("cluster delete copy")?;
                 }
             }

@@ -1,6 +1,7 @@
 //! A private cluster admits the same visitors at each replica, and after a failover.
 
 mod long {
+    use crate::private_clusters::copy_model::{MEMBER, Model, Setup};
     use crate::private_clusters::shop::Shop;
     use crate::private_clusters::visitors::Visitors;
     use crate::remote_cli::Fixture;
@@ -47,6 +48,45 @@ mod long {
 
         fixture.cli.output("cluster delete shop")?;
         envs[owner].start()?;
+        fixture.gateway.env.teardown()?;
+        second.teardown()
+    }
+
+    #[test]
+    fn copies_keep_their_isolation_after_a_failover() -> Result<()> {
+        let etcd = Etcd::start(1)?;
+        let network = local_network()?;
+        let flags = ["--allow-anyone", &format!("--ingress-listen={OWN_IP}:{}", free_port()?)];
+        let (balancer, mut fleet) = GatewayBalancer::start_pair(Mode::ChildProcess, &etcd, &network, &flags)?;
+        let (second, _second_proxies) = fleet.replicas.remove(1).into_parts();
+        let (first, _first_proxies) = fleet.replicas.remove(0).into_parts();
+        let cli = Cli::new(Artifacts::from_environment()?)?;
+        let fixture = Fixture::logged_in(cli, GatewayEnv::connect(first)?, network)?;
+        let Fixture { gateway, cli: owner, .. } = &fixture;
+        let envs = [&gateway.env, &second];
+        fixture.user(MEMBER)?;
+        let member_session = gateway.sign_in(MEMBER)?;
+        let setup = Setup { gateway, owner, owner_handle: "first.test", member_session, source_flags: "" };
+        let mut model = Model::start(setup)?;
+        model.ip = own_ip(0);
+        model.take_steps(test_support::rounds(3, 20))?;
+
+        let failed = usize::from(own_shards(&second).contains(Shard::of(&model.add_closed_copy()?)));
+        let survivor = 1 - failed;
+        // A local node stays with the replica on whose host it runs.
+        model.run_on_all("sleep")?;
+        envs[failed].wait_for_no_machines()?;
+        envs[failed].crash();
+        balancer.select(survivor);
+        until("the failover", WAIT_TIMEOUT, || Ok(own_shards(envs[survivor]).len() == usize::from(Shard::COUNT)))?;
+        until("the gateway", WAIT_TIMEOUT, || owner.output("cluster get shop").map(|_| true))?;
+        model.ip = own_ip(survivor);
+        model.check("a failover")?;
+        model.take_steps(test_support::rounds(3, 20))?;
+
+        model.run_on_all("delete")?;
+        drop(model);
+        envs[failed].start()?;
         fixture.gateway.env.teardown()?;
         second.teardown()
     }

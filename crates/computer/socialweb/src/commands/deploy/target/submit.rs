@@ -2,7 +2,7 @@
 
 use super::{MAX_RESPONSE_BYTES, Run, Target, check_running, open_running};
 use crate::arguments::access::CopyFlags;
-use crate::commands::cluster::{Backend, ensure_online, wait_until_ready};
+use crate::commands::cluster::{Backend, ensure_online, isolation, wait_until_ready};
 use crate::commands::transfer::TransferClient;
 use crate::paths::Paths;
 use crate::remote::{Session, error_name, printable};
@@ -25,6 +25,7 @@ impl Target {
     pub(in crate::commands::deploy) async fn deploy(&self, paths: &Paths, run: Run<'_>) -> Result<Deployed> {
         let Run { settings, cluster_settings, dry_run } = run;
         let name = &self.cluster;
+        self.check_new_fork(cluster_settings).await?;
         let root = match &self.backend {
             Backend::Local(root) => root,
             Backend::Gateway(session) => {
@@ -52,6 +53,9 @@ impl Target {
                 deploy::deploy(&client, &cluster, settings, true).await?;
             }
             cluster = restrict_access(root, cluster_settings, &cluster).await?;
+            if !is_missing {
+                cluster_settings.isolation().openings().apply(root, &client, &cluster).await?;
+            }
             match deploy::claim_short_name(root, &client, &cluster, settings, true).await {
                 Err(error) if is_missing => anyhow::bail!("{error}. The new cluster {name} remains"),
                 claimed => claimed?,
@@ -59,9 +63,7 @@ impl Target {
         }
         let mut deployed = deploy::deploy(&client, &cluster, settings, dry_run).await?;
         deployed.cluster_created = is_missing;
-        if is_missing {
-            deployed.warnings.extend(copy_warning(&cluster, cluster_settings));
-        } else if !dry_run {
+        if !is_missing && !dry_run {
             deployed.expires_at = cluster_settings.apply(root, cluster, false).await?.expires_at();
         }
         Ok(deployed)
@@ -84,6 +86,7 @@ impl Target {
             cluster_settings: &'a ClusterSettings,
             dry_run: bool,
         }
+        self.check_new_fork(cluster_settings).await?;
         let root = match &self.backend {
             Backend::Local(root) => root,
             Backend::Gateway(session) => {
@@ -110,14 +113,40 @@ impl Target {
             plan.preview(Some(&client), &cluster).await?;
         }
         let cluster = restrict_access(root, cluster_settings, &cluster).await?;
+        if !is_missing {
+            cluster_settings.isolation().openings().apply(root, &client, &cluster).await?;
+        }
         let mut deployed = plan.deploy(root, &client, &cluster, true).await?;
         deployed.cluster_created = is_missing;
-        if is_missing {
-            deployed.warnings.extend(copy_warning(&cluster, cluster_settings));
-        } else {
+        if !is_missing {
             deployed.expires_at = cluster_settings.apply(root, cluster, false).await?.expires_at();
         }
         Ok(deployed)
+    }
+
+    /// Fails if the run would create a fork on a server that cannot isolate it.
+    async fn check_new_fork(&self, settings: &ClusterSettings) -> Result<()> {
+        if settings.fork_of.is_none() {
+            return Ok(());
+        }
+        let checked = isolation::check_server(&self.backend, copy_flags(settings)).await;
+        if checked.is_err() && self.backend.find(&self.cluster).await?.is_some() {
+            return Ok(());
+        }
+        checked
+    }
+
+    /// Names the protections of a fork that the run has created.
+    pub(in crate::commands::deploy) fn report_new_fork(&self, settings: &ClusterSettings, is_new: bool) {
+        if is_new && settings.fork_of.is_some() {
+            isolation::print_copy_note(&self.cluster, copy_flags(settings));
+        }
+    }
+
+    /// Returns the outcome of a wait for a release, after it has named the connections that the cluster has blocked.
+    pub(in crate::commands::deploy) async fn report_blocked(&self, outcome: Result<()>) -> Result<()> {
+        isolation::print_blocked_connections(&self.backend, &self.cluster, outcome.is_err()).await;
+        outcome
     }
 
     async fn find_local(&self, root: &Client, settings: &ClusterSettings) -> Result<Option<Cluster>> {
@@ -145,8 +174,7 @@ impl Target {
             (Some(cluster), _) => cluster,
             (None, Some(source)) => {
                 let expires_at = settings.expiry(jiff::Timestamp::now());
-                let copy = CopyFlags { access: settings.access, suspend_cron_jobs: settings.suspend_cron_jobs };
-                TransferClient::local(paths)?.fork_locally(source, name, expires_at, copy).await?
+                TransferClient::local(paths)?.fork_locally(source, name, expires_at, copy_flags(settings)).await?
             }
             (None, None) => root.create(&settings.new_cluster(name)).await?,
         };
@@ -160,6 +188,10 @@ impl Target {
     }
 }
 
+fn copy_flags(settings: &ClusterSettings) -> CopyFlags {
+    CopyFlags { access: settings.access, isolation: settings.isolation().into() }
+}
+
 /// Prints the warning at once, because the ports stay closed if the run fails.
 async fn restrict_access(root: &Client, settings: &ClusterSettings, cluster: &Cluster) -> Result<Cluster> {
     let restricted = settings.restrict_access(root, cluster.clone()).await?;
@@ -167,11 +199,6 @@ async fn restrict_access(root: &Client, settings: &ClusterSettings, cluster: &Cl
         eprintln!("warning: {}", printable(&warning));
     }
     Ok(restricted)
-}
-
-/// Returns the warning for a new cluster, if it is a public fork.
-fn copy_warning(cluster: &Cluster, settings: &ClusterSettings) -> Option<String> {
-    if settings.fork_of.is_some() { deploy::access::copy_warning(cluster, settings.access) } else { None }
 }
 
 /// An account copies one cluster at a time, so the previews of two pull requests wait for each other.

@@ -178,7 +178,7 @@ impl Scenario for ProjectSequence<'_> {
                 let preview = format!("{cluster}-pr");
                 let change = self.good_change();
                 self.model.pods.clear();
-                let client = self.start(&change, &preview, &format!("--fork-of {cluster}"))?;
+                let client = self.start(&change, &preview, &format!("--fork-of {cluster} --access public"))?;
                 self.finish(change, client, &preview)?;
                 self.base.output(&format!("cluster delete {preview}"))?;
                 self.model = source;
