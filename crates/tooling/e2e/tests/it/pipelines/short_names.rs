@@ -73,7 +73,7 @@ mod long {
         deploy("--short-name theirs --env ROW=changed")?.expect_error("The app is unchanged")?;
         short.expect("/", 200, "prod")?;
 
-        let preview = site(&deploy("--cluster pr-1 --fork-of shop --env ROW=preview")?.ok()?)?;
+        let preview = site(&deploy("--cluster pr-1 --fork-of shop --env ROW=preview --access public")?.ok()?)?;
         ensure!(preview.host != short.host);
         back_up(&gateway.env)?;
         cli.output("cluster delete shop")?;

@@ -122,6 +122,19 @@ mod long {
         wait_until_calls(true)?;
         env.run(&["cluster", "update", "copy", "--outbound=block"])?;
         wait_until_calls(false)?;
+
+        // A suspended node must learn of a change before its containers run again.
+        env.run(&["cluster", "update", "copy", "--outbound=allow", "--sleep-mode=suspend"])?;
+        wait_until_calls(true)?;
+        let script = format!("while true; do {}; usleep 50000; done > /dev/null 2>&1 &", outside.call("/loop"));
+        ensure!(succeeds("plain", &script)?);
+        until("the loop", WAIT_TIMEOUT, || Ok(outside.count("/loop") > 0))?;
+        env.run(&["cluster", "sleep", "copy"])?;
+        env.run(&["cluster", "update", "copy", "--outbound=block"])?;
+        let earlier_calls = outside.count("/loop");
+        env.run(&["cluster", "wake", "copy"])?;
+        wait_until_calls(false)?;
+        assert_eq!(outside.count("/loop"), earlier_calls);
         env.run(&["cluster", "delete", "copy"])?;
         env.teardown()
     }
