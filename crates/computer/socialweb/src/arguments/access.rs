@@ -27,7 +27,7 @@ pub(crate) struct IsolationFlags {
     #[arg(long = "cronjobs", value_enum, value_name = "SETTING", help_heading = "Copies")]
     cron_jobs: Option<CronJobs>,
     /// The same as `--cronjobs suspend`
-    #[arg(long = "suspend-cronjobs", hide = true, conflicts_with = "cron_jobs")]
+    #[arg(long = "suspend-cronjobs", hide = true, conflicts_with = "cron_jobs", help_heading = "Copies")]
     suspend_cron_jobs: bool,
 }
 
