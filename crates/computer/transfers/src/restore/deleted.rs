@@ -4,7 +4,7 @@
 
 use super::{Requester, Restore, Selection};
 use crate::deleted::{Content, KeptCluster, reserve_bytes};
-use crate::{Destination, Transfers, api_error, secrets, settings};
+use crate::{Destination, Protections, Transfers, api_error, secrets, settings};
 use api::Cluster;
 use api::access::RULES_ANNOTATION;
 use api::ingress::HOSTS_ANNOTATION;
@@ -124,7 +124,7 @@ impl Transfers {
         }
         let annotations = returning_annotations(&deleted, &taken_hosts);
         cluster.add_metadata(deleted.metadata.labels.clone().unwrap_or_default(), annotations);
-        destination.configure(&mut cluster, deleted.is_private());
+        destination.configure(&mut cluster, Protections::of_returning(&deleted, false));
         if let Some(mode) = destination.options.access {
             cluster.set_access_mode(mode);
         }
@@ -157,11 +157,11 @@ impl Transfers {
         destination: &Destination,
     ) -> Result<Cluster, ApiError> {
         let runtime = Handle::current();
-        let Content { cluster: deleted, objects, vault } = content;
+        let Content { objects, vault, .. } = content;
         self.require_space_for_copy(kept).map_err(api_error)?;
         let mut cluster = runtime.block_on(self.new_cluster(destination, spec, objects.base_uid()))?;
         cluster.set_content(objects);
-        destination.configure(&mut cluster, deleted.is_private());
+        destination.configure(&mut cluster, Protections::COPY);
         let target = cluster.logical_cluster().to_owned();
         let _staging = self.staging.begin(&target);
         runtime.block_on(secrets::require_available(&self.vaults, &target))?;
@@ -232,7 +232,8 @@ impl Transfers {
 /// reached them since the deletion.
 fn returning_annotations(deleted: &Cluster, taken_hosts: &BTreeSet<String>) -> BTreeMap<String, String> {
     let mut annotations = deleted.metadata.annotations.clone().unwrap_or_default();
-    annotations.retain(|key, _| !key.starts_with(SERVER_PREFIX));
+    // The outbound setting is one of the protections, which the request can lift.
+    annotations.retain(|key, _| !key.starts_with(SERVER_PREFIX) && key != api::outbound::ANNOTATION);
     if annotations.remove(RULES_ANNOTATION).is_some()
         && let Some(mut rules) = deleted.access_rules()
     {

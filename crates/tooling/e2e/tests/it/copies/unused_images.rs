@@ -64,7 +64,7 @@ fn a_deleted_cluster_keeps_its_image_until_it_is_purged() -> Result<()> {
     let shop_image = local_images(&env)?.remove(0);
     expect_error(env.run(&["admin", "image", "remove", &shop_image]), "is needed by the deleted cluster shop")?;
 
-    env.run(&["cluster", "purge", "shop", "--yes"])?;
+    env.run(&["cluster", "purge", "shop"])?;
     until("the removal of the shop's image", WAIT_TIMEOUT, || Ok(local_images(&env)?.is_empty()))?;
     env.teardown()
 }

@@ -28,7 +28,7 @@ mod long {
         assert_eq!(exec("echo damaged > /data/order; exit 3")?.status.code(), Some(3));
         site(&url)?.expect("/order", 200, "damaged")?;
 
-        cli.output("cluster fork shop trial")?;
+        cli.output("cluster fork shop trial --access public")?;
         let copied = cli.json("app get shop --cluster trial")?;
         site(&string(&copied["url"])?)?.wait_for("/order", 200, "damaged")?;
         cli.output("cluster delete trial")?;
@@ -73,7 +73,7 @@ mod long {
         deploy("--short-name theirs --env ROW=changed")?.expect_error("The app is unchanged")?;
         short.expect("/", 200, "prod")?;
 
-        let preview = site(&deploy("--cluster pr-1 --fork-of shop --env ROW=preview")?.ok()?)?;
+        let preview = site(&deploy("--cluster pr-1 --fork-of shop --env ROW=preview --access public")?.ok()?)?;
         ensure!(preview.host != short.host);
         back_up(&gateway.env)?;
         cli.output("cluster delete shop")?;
