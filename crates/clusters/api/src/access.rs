@@ -3,10 +3,12 @@
 //! The settings are annotations of the `Cluster`, because earlier releases drop the fields that they do not know. Their
 //! keys are outside the prefix that only the operator can write, so the owner of a workspace can set them.
 
+mod routes;
 mod rules;
 pub mod tickets;
 pub(crate) mod validation;
 
+pub use routes::{AUTH_ANNOTATION, AUTH_REQUIRED, requires_auth};
 pub use rules::{Credential, CredentialKind, Rules};
 
 use crate::Cluster;

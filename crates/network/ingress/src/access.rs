@@ -65,7 +65,7 @@ impl PrivateSites {
     }
 }
 
-/// A private cluster with its decoded rules.
+/// A cluster with its decoded rules.
 pub(crate) struct Site {
     pub(crate) cluster: Arc<str>,
     pub(crate) object: Arc<Cluster>,
@@ -83,7 +83,7 @@ impl Site {
 /// The reason why a request was admitted.
 #[derive(Clone)]
 pub(crate) enum Grant {
-    /// The cluster was public.
+    /// The cluster and the route were public.
     Public,
     /// The request had this exempt path.
     ExemptPath(String),
@@ -133,10 +133,10 @@ impl Access {
         })
     }
 
-    /// Returns `None` for a public cluster. Fails if the cluster's settings are unknown.
-    pub(crate) fn private_site(&self, cluster: &Arc<str>) -> Result<Option<Site>, Error> {
+    /// Returns `None` for a public route of a public cluster. Fails if the cluster's settings are unknown.
+    pub(crate) fn private_site(&self, cluster: &Arc<str>, is_private_route: bool) -> Result<Option<Site>, Error> {
         let object = self.clusters.get(cluster).ok_or(Error::Moved)?;
-        if !object.is_private() {
+        if !object.is_private() && !is_private_route {
             return Ok(None);
         }
         let rules = self.rules_of(cluster, &object).ok_or_else(|| {
@@ -229,22 +229,28 @@ impl Access {
     }
 
     /// Completes when a stream that was admitted with `grant` must end.
-    pub(crate) fn wait_for_end(self: &Arc<Self>, cluster: &Arc<str>, grant: &Grant) -> BoxFuture<'static, ()> {
+    pub(crate) fn wait_for_end(
+        self: &Arc<Self>,
+        cluster: &Arc<str>,
+        grant: &Grant,
+        is_private_route: impl Fn() -> bool + Send + 'static,
+    ) -> BoxFuture<'static, ()> {
         let access = self.clone();
         let cluster = cluster.clone();
         let grant = grant.clone();
         Box::pin(async move {
             loop {
                 tokio::time::sleep(access.recheck_interval()).await;
-                if !Box::pin(access.is_still_valid(&cluster, &grant)).await {
+                let is_private_route = is_private_route();
+                if !Box::pin(access.is_still_valid(&cluster, &grant, is_private_route)).await {
                     return;
                 }
             }
         })
     }
 
-    async fn is_still_valid(&self, cluster: &Arc<str>, grant: &Grant) -> bool {
-        let site = match self.private_site(cluster) {
+    async fn is_still_valid(&self, cluster: &Arc<str>, grant: &Grant, is_private_route: bool) -> bool {
+        let site = match self.private_site(cluster, is_private_route) {
             Ok(Some(site)) => site,
             Ok(None) => return true,
             // The streams of a public cluster outlast its move to another replica.

@@ -67,7 +67,8 @@ const HARMLESS_NAMES: [&str; 5] =
 pub(crate) fn ignored_name(key: &str) -> Option<&str> {
     let (prefix, name) = key.split_once('/')?;
     let is_in = |domain: &&str| prefix.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
-    (CONTROLLER_DOMAINS.iter().any(is_in) && !SUPPORTED_ANNOTATIONS.contains(&key)).then_some(name)
+    let is_supported = key == api::access::AUTH_ANNOTATION || SUPPORTED_ANNOTATIONS.contains(&key);
+    (CONTROLLER_DOMAINS.iter().any(is_in) && !is_supported).then_some(name)
 }
 
 /// Whether an annotation is ignored here, and may make its own controller refuse some clients.
@@ -146,6 +147,8 @@ mod tests {
             ("nginx.ingress.kubernetes.io/cors-allow-origin", "https://example.com", false),
             ("nginx.ingress.kubernetes.io/proxy-body-size", "8m", false),
             ("nginx.ingress.kubernetes.io/ssl-redirect", "true", false),
+            (api::access::AUTH_ANNOTATION, api::access::AUTH_REQUIRED, false),
+            ("other.ingress.kubernetes.io/auth", api::access::AUTH_REQUIRED, true),
             ("example.com/author", "a", false),
             ("helm.sh/resource-policy", "keep", false),
         ] {

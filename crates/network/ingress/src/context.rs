@@ -7,6 +7,7 @@ use crate::endpoints::Endpoints;
 use crate::error::Error;
 use crate::hosts::Hosts;
 use crate::limits::Limiter;
+use crate::private_routes::PrivateRoutes;
 use crate::proxy::Pool;
 use crate::routes::Routes;
 use crate::slow_start::SlowStart;
@@ -53,6 +54,7 @@ pub(crate) struct Context {
     pub(crate) takedowns: Takedowns,
     pub(crate) request_log: Option<Arc<dyn RequestLog>>,
     pub(crate) routes: Routes,
+    pub(crate) private_routes: PrivateRoutes,
     /// Lets each tenant read the routes of one hibernated cluster at a time.
     pub(crate) stored_route_reads: KeyedMutex<String>,
     pub(crate) certificates: SecretCertificates,
@@ -77,6 +79,7 @@ impl Context {
         access: Arc<Access>,
         shutdown: Shutdown,
     ) -> Self {
+        let copies = Copies::new(&options.domain, clusters.clone());
         Self {
             cluster_objects: informers.of(),
             directory: informers.of(),
@@ -89,7 +92,8 @@ impl Context {
             hosts,
             access,
             stored_route_reads: KeyedMutex::default(),
-            routes: Routes::new(informers, Copies::new(&options.domain, clusters.clone())),
+            routes: Routes::new(informers, copies.clone()),
+            private_routes: PrivateRoutes::new(informers, copies),
             certificates: SecretCertificates::new(client.clone(), informers.of().store().clone()),
             certificate_source: None,
             takedowns: Takedowns::default(),

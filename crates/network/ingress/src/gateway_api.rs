@@ -34,6 +34,7 @@ use attachments::Snapshot;
 use controller_runtime::{ApiResource, Change, Client, ClientError, Controller, Informer, Informers, ObjectKey};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::ServiceBackendPort;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use objects::{Gateway, GatewayClass, HttpRoute, Object, Problem, Reference, ReferenceGrant, Spec};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -196,6 +197,16 @@ fn cluster_with_changed_spec<S: Spec>(change: &Change<Object<S>>) -> Vec<Arc<str
 }
 
 impl MatchedRule {
+    pub(crate) fn route_metadata(&self) -> &ObjectMeta {
+        &self.route.metadata
+    }
+
+    /// Returns the Services to which the rule can send a request.
+    pub(crate) fn services(&self) -> Vec<ObjectKey> {
+        let backends = self.action.iter().flat_map(|action| action.backends.iter());
+        backends.filter_map(|backend| self.attachments.resolve_service(&self.route, &backend.service).ok()).collect()
+    }
+
     /// Resolves one of the rule's `backendRefs`.
     pub(crate) fn backend(&self, context: &Context, service: &Reference) -> Result<Backend, Problem> {
         resolve_backend(context, &self.attachments, &self.route, service)

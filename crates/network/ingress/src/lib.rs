@@ -31,6 +31,7 @@ mod limits;
 mod listener;
 mod load_balancer;
 mod options;
+mod private_routes;
 mod proxy;
 mod request_log;
 mod routes;

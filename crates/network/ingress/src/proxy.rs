@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::limits::Permit;
 use crate::listener::Connection;
+use crate::private_routes::Destination;
 use crate::request_log::RequestRecord;
 use crate::routes::Route;
 use crate::timeouts::{self, Timer};
@@ -98,7 +99,18 @@ async fn route(
     let cluster = owner.ok_or(Error::NotFound)?;
     // Routing can wait for the caches and for the account's threads, and the request holds its headers meanwhile.
     let mut guard = RequestGuard::acquire(context, &connection, &cluster)?;
-    let visit = match private::admit(context, &cluster, &mut head, &target, is_plain).await? {
+    // Only the routes of a public cluster show whether a request needs a credential.
+    let mut site = context.access.private_site(&cluster, false)?;
+    let mut found_route = None;
+    if site.is_none() {
+        let route = find_route(context, &cluster, &head, &target, &connection).await?;
+        let destination = Destination::new(&cluster, &target.host, route.as_ref());
+        let routes = &context.private_routes;
+        let is_sign_in = private::is_sign_in_path(&target.path) && routes.exist_in(&cluster);
+        site = context.access.private_site(&cluster, is_sign_in || routes.covers(&destination))?;
+        found_route = Some(route);
+    }
+    let visit = match private::admit(context, site, &mut head, &target, is_plain).await? {
         ControlFlow::Continue(visit) => visit,
         ControlFlow::Break(response) => return Ok(response.map(Either::Right)),
     };
@@ -110,10 +122,11 @@ async fn route(
         response
     };
     guard.visit = Some(visit);
-    context.check_monthly_limits(&cluster)?;
-    context.load(&cluster).await?;
-    let describe = |host| http_route::describe(host, &head, &target, &connection, is_trusted);
-    let route = context.routes.find(&cluster, &target.host, &target.path, describe).await;
+    let route = match found_route {
+        Some(route) => route,
+        None => find_route(context, &cluster, &head, &target, &connection).await?,
+    };
+    guard.destination = Some(Destination::new(&cluster, &target.host, route.as_ref()));
     drop(routing);
     let (ingress, backend) = match route {
         Some(Route::Ingress(ingress, backend)) => (ingress, backend),
@@ -134,6 +147,21 @@ async fn route(
     let request = Request::from_parts(head, body);
     let response = forward(context, guard, &cluster, backend, target, request, &Changes::default()).await?;
     Ok(finish(response.map(Either::Left)))
+}
+
+/// Loads a cluster, and finds the rule for a request.
+async fn find_route(
+    context: &Context,
+    cluster: &Arc<str>,
+    head: &Parts,
+    target: &Target,
+    connection: &Connection,
+) -> Result<Option<Route>, Error> {
+    context.check_monthly_limits(cluster)?;
+    context.load(cluster).await?;
+    let is_trusted = context.options.trusted_proxies.contains(&connection.peer);
+    let describe = |host| http_route::describe(host, head, target, connection, is_trusted);
+    Ok(context.routes.find(cluster, &target.host, &target.path, describe).await)
 }
 
 async fn forward(
@@ -255,6 +283,7 @@ struct RequestGuard {
     connection: Arc<Connection>,
     /// Set once the cluster's owner has admitted the request.
     visit: Option<Visit>,
+    destination: Option<Destination>,
     _permit: Permit,
     _keep_awake: Option<Box<dyn Send + Sync>>,
 }
@@ -263,12 +292,17 @@ impl RequestGuard {
     fn acquire(context: &Context, connection: &Arc<Connection>, cluster: &str) -> Result<Self, Error> {
         let _permit = context.request_limiter.try_acquire(cluster, connection.peer)?;
         connection.open_requests.send_modify(|count| *count += 1);
-        Ok(Self { connection: connection.clone(), visit: None, _permit, _keep_awake: None })
+        Ok(Self { connection: connection.clone(), visit: None, destination: None, _permit, _keep_awake: None })
     }
 
-    /// Returns a future that completes when the visitor has lost access, also because a public cluster became private.
+    /// Returns a future that completes when the visitor has lost access, also because a public route became private.
     fn access_end(&self, context: &Context, cluster: &Arc<str>) -> Option<BoxFuture<'static, ()>> {
-        Some(context.access.wait_for_end(cluster, &self.visit.as_ref()?.grant))
+        let grant = &self.visit.as_ref()?.grant;
+        let destination = self.destination.clone()?;
+        let routes = context.private_routes.clone();
+        // A stream outlasts the deletion of the object that has made it private.
+        let was_private = !matches!(grant, Grant::Public) && routes.covers(&destination);
+        Some(context.access.wait_for_end(cluster, grant, move || was_private || routes.covers(&destination)))
     }
 
     fn keep_awake(&mut self, context: &Context, cluster: &str, head: &Parts) -> Result<(), Error> {

@@ -123,7 +123,8 @@ async fn forward_to_pod(
     crate::request_log::record_connection(context, &target.service, target.port, peer);
     context.takedowns.check_cluster(&target.service.cluster)?;
     // The port closes only after the cluster's next reconcile.
-    if context.access.private_site(&target.service.cluster)?.is_some_and(|site| !site.rules.open_load_balancers) {
+    if context.access.private_site(&target.service.cluster, false)?.is_some_and(|site| !site.rules.open_load_balancers)
+    {
         return Err("the cluster is private".into());
     }
     context.check_monthly_limits(&target.service.cluster)?;

@@ -24,6 +24,7 @@ pub(super) fn describe(
     is_trusted: bool,
 ) -> gateway_api::Request {
     let mut headers = head.headers.clone();
+    crate::access::headers::remove_credentials(&mut headers);
     if !is_trusted {
         transport::proxy::remove_forwarding_headers(&mut headers);
     }

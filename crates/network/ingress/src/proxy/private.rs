@@ -1,5 +1,5 @@
-//! Admits or refuses a request to a private cluster. This precedes the loading of a hibernated cluster and the wake of a
-//! sleeping one.
+//! Admits or refuses a request to a private cluster or a private route. This precedes the wake of a sleeping cluster, and the
+//! loading of a hibernated private one.
 
 mod other_hosts;
 mod page;
@@ -18,7 +18,6 @@ use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 use http_body_util::Full;
 use k8s_openapi::jiff::Timestamp;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 /// Limits the work for one request. A browser has two cookies, unless another site has added some over plain HTTP.
 const MAX_TICKETS: usize = 4;
@@ -34,23 +33,27 @@ type OwnResponse = Response<Full<Bytes>>;
 /// The proxy's own response, or the admitted request.
 type Decision = ControlFlow<OwnResponse, Visit>;
 
-/// Decides on a request, and removes its credentials. `is_plain` is set if the client is known to use plain HTTP.
+/// Whether the proxy itself responds to a path, to give a browser its cookie.
+pub(super) fn is_sign_in_path(path: &str) -> bool {
+    path == LINK_PATH || path == CALLBACK_PATH
+}
+
+/// Decides on a request, and removes its credentials. A public route has no `site`. `is_plain` is set if the client is known
+/// to use plain HTTP.
 pub(super) async fn admit(
     context: &Context,
-    cluster: &Arc<str>,
+    site: Option<Site>,
     head: &mut Parts,
     target: &Target,
     is_plain: bool,
 ) -> Result<Decision, Error> {
-    let decision = match context.access.private_site(cluster)? {
+    let decision = match site {
         Some(site) => {
             let request = Request { context, site, head, target, is_plain };
             Box::pin(request.decide()).await?
         }
         // A link keeps working while its cluster is public, and its token must not reach the Pod.
-        None if target.path == LINK_PATH || target.path == CALLBACK_PATH => {
-            ControlFlow::Break(redirect(&sign_in::LinkQuery::of(head).path, &[])?)
-        }
+        None if is_sign_in_path(&target.path) => ControlFlow::Break(redirect(&sign_in::LinkQuery::of(head).path, &[])?),
         None => ControlFlow::Continue(Visit { grant: Grant::Public, visitor: Visitor::default() }),
     };
     headers::remove_credentials(&mut head.headers);

@@ -1,6 +1,7 @@
 //! Tests the ways into the private cluster `first`. The cluster `second` belongs to another tenant.
 
 mod other_hosts;
+mod routes;
 mod sign_in;
 
 use crate::fixture::{Proxy, read_until, wait_for_close};
