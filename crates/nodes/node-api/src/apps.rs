@@ -21,6 +21,17 @@ pub const PROBE_EARLY_ANNOTATION: &str = "socialweb.computer/probe-early";
 /// If this annotation of a Job or a Pod is `true`, a fork, an export or a restore of its cluster omits it.
 pub const NOT_COPIED_ANNOTATION: &str = "socialweb.computer/not-copied";
 
+/// Starts the name of a variable that holds one word of a command. A probe refers to it as `$(NAME)`, as the container's own
+/// command does, although Kubernetes expands no secret in a probe.
+pub const ARGUMENT_VARIABLE_PREFIX: &str = "SOCIALWEB_ARGUMENT_";
+
+/// Returns the variable with [`ARGUMENT_VARIABLE_PREFIX`] to which a whole word refers.
+pub fn argument_variable(word: &str) -> Option<&str> {
+    let name = word.strip_prefix("$(")?.strip_suffix(')')?;
+    let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    (is_name && name.starts_with(ARGUMENT_VARIABLE_PREFIX)).then_some(name)
+}
+
 /// Further names of a list are ignored.
 pub const MAX_NAMES: usize = 32;
 

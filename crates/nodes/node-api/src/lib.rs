@@ -16,6 +16,7 @@ pub mod exhaustion;
 pub mod failure_report;
 pub mod frame;
 pub mod heartbeat;
+pub mod image_volumes;
 pub mod join_drive;
 pub mod kernel;
 pub mod mesh;

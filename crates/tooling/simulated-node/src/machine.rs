@@ -12,7 +12,7 @@ use compute_api::MachineId;
 use node_api::heartbeat::Schedule;
 use parking_lot::Mutex;
 use runtime::{Shutdown, error_chain};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -51,6 +51,8 @@ pub(crate) struct Host {
     pub(crate) handshakes: Semaphore,
     pub(crate) pod_starts: Option<mpsc::UnboundedSender<PodStart>>,
     pub(crate) image_resolver: OnceLock<ImageResolver>,
+    /// The `VOLUME` paths by the name of the image.
+    pub(crate) image_volumes: Mutex<BTreeMap<String, Vec<String>>>,
     pub(crate) lacks_erofs: AtomicBool,
     pub(crate) unsupported: Mutex<BTreeSet<String>>,
     log: tracing::Dispatch,
@@ -64,6 +66,7 @@ impl Host {
             handshakes,
             pod_starts,
             image_resolver: OnceLock::new(),
+            image_volumes: Mutex::default(),
             lacks_erofs: AtomicBool::new(false),
             unsupported: Mutex::default(),
             log,

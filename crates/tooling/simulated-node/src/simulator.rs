@@ -74,6 +74,11 @@ impl Simulator {
         self.machines.host.image_resolver.get_or_init(|| resolver);
     }
 
+    /// Makes the image with this name declare a `VOLUME`.
+    pub fn declare_volume(&self, image: &str, path: &str) {
+        self.machines.host.image_volumes.lock().entry(image.to_owned()).or_default().push(path.to_owned());
+    }
+
     /// Makes the machines that boot from now on report a kernel without EROFS. Their Pods fail to pull their images.
     pub fn remove_erofs(&self) {
         self.machines.host.lacks_erofs.store(true, Ordering::Relaxed);

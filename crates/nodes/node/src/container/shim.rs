@@ -211,7 +211,11 @@ fn create_container(directory: &Path, files: &JobFiles, request: RunRequest) -> 
 fn exec_in_container(directory: &Path, files: &JobFiles, request: ExecRequest) -> Result<Pid, BoxError> {
     let (mut process, user): (Process, ResolvedUser) =
         serde_json::from_slice(&fs::read(directory.join(PROCESS_CONFIG_FILE))?)?;
-    process.arguments = request.command.into_iter().map(OsString::from).collect();
+    let expand = |word: String| {
+        let value = node_api::apps::argument_variable(&word).and_then(|name| process.environment.get(name));
+        value.cloned().unwrap_or_else(|| OsString::from(word))
+    };
+    process.arguments = request.command.into_iter().map(expand).collect();
     if request.tty {
         process.environment.entry("TERM".to_owned()).or_insert_with(|| OsString::from("xterm"));
     }

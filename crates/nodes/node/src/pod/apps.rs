@@ -4,8 +4,10 @@ use super::context::Context;
 use super::model::containers;
 use super::start::StartJob;
 use crate::annotations;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod};
 use node_api::apps::{START_AFTER_ANNOTATION, USER_ANNOTATION};
+use node_api::image_volumes;
+use oci::ImageConfig;
 
 const MAX_USER_BYTES: usize = 256;
 
@@ -32,12 +34,28 @@ pub(super) struct InvalidUser;
 
 /// Returns the replacement for the `USER` of a container's image.
 pub(super) fn image_user<'a>(pod: &'a Pod, container_name: &str) -> Result<Option<&'a str>, InvalidUser> {
-    let first_container = pod.spec.as_ref().and_then(|spec| spec.containers.first());
-    if first_container.is_none_or(|container| container.name != container_name) {
+    if !is_first_container(pod, container_name) {
         return Ok(None);
     }
     match annotations::get(&pod.metadata, USER_ANNOTATION) {
         Some(user) if user.is_empty() || user.len() > MAX_USER_BYTES => Err(InvalidUser),
         user => Ok(user),
     }
+}
+
+/// Returns the message for a container that must not start, because it would lose the data in a `VOLUME` of its image.
+pub(super) fn missing_image_volumes(pod: &Pod, container: &Container, image: &ImageConfig) -> Option<String> {
+    let exempt = image_volumes::exempt_paths(annotations::get(&pod.metadata, image_volumes::REQUIRE_ANNOTATION)?);
+    if !is_first_container(pod, &container.name) {
+        return None;
+    }
+    let mounts = container.volume_mounts.iter().flatten().map(|mount| &mount.mount_path);
+    let covered = mounts.chain(&exempt).map(String::as_str);
+    let missing = image_volumes::uncovered(image.volumes.keys().map(String::as_str), covered);
+    if missing.is_empty() { None } else { Some(image_volumes::missing_message(&missing)) }
+}
+
+fn is_first_container(pod: &Pod, name: &str) -> bool {
+    let first_container = pod.spec.as_ref().and_then(|spec| spec.containers.first());
+    first_container.is_some_and(|container| container.name == name)
 }

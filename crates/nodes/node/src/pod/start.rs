@@ -88,6 +88,9 @@ async fn pull_and_start(
         () = job.cancel.notified() => return Ok(None),
     };
     let _ = reports.send(Report::Pulled { name: job.name.clone(), image_id: image_id(&image) }).await;
+    if let Some(message) = apps::missing_image_volumes(pod, &spec, &image.config) {
+        return Err(StartFailure(node_api::image_volumes::MISSING_REASON, message));
+    }
     for (target, image) in image_volumes {
         let mounted = context.engine.mount_image(image, target).await;
         mounted

@@ -126,6 +126,8 @@ struct FakeEngine {
     joined_namespaces: Mutex<[Option<PathBuf>; 2]>,
     /// Whether a pause container is running.
     pause_running: watch::Sender<bool>,
+    /// The configuration of every image.
+    image_config: Mutex<ImageConfig>,
     /// The `USER` of each container's image.
     image_users: Mutex<HashMap<String, String>>,
     /// The variables of the newest container.
@@ -182,7 +184,7 @@ impl Engine for FakeEngine {
         Ok(PreparedImage {
             id: "sha256:1".into(),
             repo_digest: None,
-            config: ImageConfig::default(),
+            config: self.image_config.lock().clone(),
             layers: Vec::new(),
             size: 0,
         })

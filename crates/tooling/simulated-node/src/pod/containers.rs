@@ -101,7 +101,7 @@ async fn run_once(node: &Node, pod: &PodState, setup: &Setup, spec: &Value) -> T
     let log = Arc::new(Log::default());
     let process = main_process(node, pod, setup, spec, &log);
     let started_at = now();
-    let exit = process.clone().spawn(command(spec));
+    let exit = process.clone().spawn(command(spec, &process));
     pod.record_event("Normal", "Started", format!("Started container {name}"));
     pod.update_container(name, |state| {
         state.phase = Phase::Running { process: process.clone(), started_at: started_at.clone() };
@@ -132,9 +132,10 @@ fn main_process(node: &Node, pod: &PodState, setup: &Setup, spec: &Value, log: &
     process
 }
 
-fn command(spec: &Value) -> Vec<String> {
+fn command(spec: &Value, process: &Process) -> Vec<String> {
+    let expand = |word| environment::argument(process, word).unwrap_or_else(|| environment::unescape(word));
     let words = items(&spec["command"]).iter().chain(items(&spec["args"]));
-    let command: Vec<String> = words.map(environment::unescape).collect();
+    let command: Vec<String> = words.map(expand).collect();
     if command.is_empty() { DEFAULT_COMMAND.map(str::to_owned).into() } else { command }
 }
 

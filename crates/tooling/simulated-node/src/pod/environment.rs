@@ -3,6 +3,7 @@
 use super::state::PodState;
 use super::{items, text};
 use crate::agent::Node;
+use crate::container::Process;
 use controller_runtime::ClientError;
 use node_api::start_values::{self, Object, Usage};
 use runtime::BoxError;
@@ -36,6 +37,11 @@ pub(super) async fn resolve(node: &Node, pod: &PodState, spec: &Value) -> Result
 /// Replaces `$$` in a value or an argument. `$(NAME)` is not expanded.
 pub(super) fn unescape(value: &Value) -> String {
     text(value).replace("$$", "$")
+}
+
+/// Returns the value of a word that refers to a variable with an argument.
+pub(super) fn argument(process: &Process, word: &Value) -> Option<String> {
+    process.environment.get(node_api::apps::argument_variable(text(word))?).cloned()
 }
 
 /// Returns `None` for an optional key that is absent.

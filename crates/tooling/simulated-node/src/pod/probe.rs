@@ -1,6 +1,6 @@
 //! Runs readiness probes and the handlers of hooks.
 
-use super::{items, text};
+use super::{environment, items, text};
 use crate::container::Process;
 use crate::container::stdio::Output;
 use bytes::Bytes;
@@ -47,7 +47,8 @@ pub(super) async fn run_handler(process: &Process, spec: &Value, handler: &Value
         let mut child = process.fork();
         child.stdout = Output::Null;
         child.stderr = Output::Null;
-        return child.spawn(items(&action["command"]).iter().map(|word| text(word).to_owned()).collect()).await == 0;
+        let expand = |word| environment::argument(process, word).unwrap_or_else(|| text(word).to_owned());
+        return child.spawn(items(&action["command"]).iter().map(expand).collect()).await == 0;
     }
     if let Some(action) = handler.get("tcpSocket") {
         return connect(process, spec, &action["port"]).is_some();

@@ -52,6 +52,8 @@ pub(crate) struct ContainerState {
     pub(super) phase: Phase,
     /// Why the environment cannot be resolved.
     pub(super) config_error: Option<String>,
+    /// The `VOLUME` paths without a mount that keep the container from starting.
+    pub(super) missing_volumes: Vec<String>,
     pub(super) has_failed_pull: bool,
     pub(super) is_ready: bool,
     pub(super) restart_count: u32,

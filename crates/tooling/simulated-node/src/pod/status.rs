@@ -3,6 +3,7 @@
 use super::state::{ContainerState, Phase, PodState, Termination};
 use super::{items, text};
 use crate::agent::{Node, now};
+use node_api::image_volumes;
 use serde_json::{Value, json};
 
 const CONDITION_TYPES: [&str; 4] = ["PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"];
@@ -82,6 +83,10 @@ fn has_succeeded(state: &ContainerState) -> bool {
 fn container_status(pod: &PodState, spec: &Value, state: &ContainerState) -> Value {
     let current = match &state.phase {
         Phase::Creating if state.has_failed_pull => json!({"waiting": {"reason": "ErrImagePull"}}),
+        Phase::Creating if !state.missing_volumes.is_empty() => {
+            let message = image_volumes::missing_message(&state.missing_volumes);
+            json!({"waiting": {"reason": image_volumes::MISSING_REASON, "message": message}})
+        }
         Phase::Creating => match &state.config_error {
             Some(message) => json!({"waiting": {"reason": "CreateContainerConfigError", "message": message}}),
             None => json!({"waiting": {"reason": "ContainerCreating"}}),

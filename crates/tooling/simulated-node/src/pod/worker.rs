@@ -8,6 +8,7 @@ use super::{PodStart, containers, environment, items, start_after, status, text,
 use crate::agent::{Node, backoff, now};
 use controller_runtime::{ApiKind, ClientError, DeleteOptions, Patch};
 use k8s_openapi::api::core::v1::Pod;
+use node_api::image_volumes;
 use runtime::{Backoff, BoxError, error_chain};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -69,6 +70,7 @@ async fn try_set_up(node: &Node, pod: &PodState) -> Result<containers::Setup, Bo
         let image_id = resolve(node.client.clone(), node.options.name.clone(), object.clone()).await?;
         *pod.image_id.lock() = image_id;
     }
+    check_image_volumes(node, pod, &object)?;
     let mut setup = containers::Setup::default();
     for spec in items(&object["spec"]["initContainers"]).iter().chain(items(&object["spec"]["containers"])) {
         if let Some(feature) = containers::unsupported_feature(spec) {
@@ -85,6 +87,24 @@ async fn try_set_up(node: &Node, pod: &PodState) -> Result<containers::Setup, Bo
         }
     }
     Ok(setup)
+}
+
+fn check_image_volumes(node: &Node, pod: &PodState, object: &Value) -> Result<(), BoxError> {
+    let Some(annotation) = object["metadata"]["annotations"][image_volumes::REQUIRE_ANNOTATION].as_str() else {
+        return Ok(());
+    };
+    let container = &object["spec"]["containers"][0];
+    let declared = node.guest.host.image_volumes.lock().get(text(&container["image"])).cloned().unwrap_or_default();
+    let exempt = image_volumes::exempt_paths(annotation);
+    let mounts = items(&container["volumeMounts"]).iter().map(|mount| text(&mount["mountPath"]));
+    let covered = mounts.chain(exempt.iter().map(String::as_str));
+    let missing = image_volumes::uncovered(declared.iter().map(String::as_str), covered);
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let message = image_volumes::missing_message(&missing);
+    pod.update_container(text(&container["name"]), |state| state.missing_volumes = missing);
+    Err(message.into())
 }
 
 /// As in the agent, a missing ConfigMap, Secret or key appears in the container's status. A failed request does not.

@@ -145,6 +145,10 @@ impl Shell {
                 self.process.signals.set_handled(false);
                 return Err(Exit::Code(run_program(child, command[1..].to_vec()).await));
             }
+            ["eval", script] => {
+                self.run_list(&syntax::parse(script).ok_or(Exit::Unsupported)?).await?;
+                return Ok(self.exit_code);
+            }
             ["cd", path] => {
                 let path = self.process.resolve(path);
                 if !matches!(child.container.files.get(&path), Ok(Entry::Directory)) {

@@ -3,6 +3,7 @@
 use super::*;
 use crate::net::controller::NetworkController;
 use node_api::apps::{PROBE_EARLY_ANNOTATION, START_AFTER_ANNOTATION, USER_ANNOTATION};
+use node_api::image_volumes;
 use tokio::time::{Instant, sleep};
 
 /// The cluster has the Service `db`, and the Node `other-node` besides this one.
@@ -111,6 +112,28 @@ async fn an_early_probe_runs_every_second_until_its_first_success() {
         let probe_count = harness.engine.exec_count.load(Ordering::Relaxed);
         sleep(Duration::from_secs(200)).await;
         assert_eq!(harness.engine.exec_count.load(Ordering::Relaxed), probe_count);
+        harness.task.abort();
+    }
+}
+
+#[tokio::test]
+async fn a_container_waits_for_a_mount_at_each_volume_of_its_image() {
+    let container = json!({"name": "c", "image": "i", "volumeMounts": [{"name": "v", "mountPath": "/srv"}]});
+    let spec = json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}]});
+    for (exempt, must_wait) in [(r#"["/cache"]"#, true), (r#"["/cache", "/data"]"#, false)] {
+        let (harness, _) = start_annotated(image_volumes::REQUIRE_ANNOTATION, exempt, spec.clone());
+        let declared = ["/cache", "/data", "/srv/db"].map(|path| (path.to_owned(), json!({})));
+        harness.engine.image_config.lock().volumes = declared.into();
+        if must_wait {
+            let message = image_volumes::missing_message(&["/data".to_owned()]);
+            let waiting = json!({"reason": image_volumes::MISSING_REASON, "message": message});
+            harness
+                .wait_for_status("the wait", |status| status["containerStatuses"][0]["state"]["waiting"] == waiting)
+                .await;
+            assert_eq!(*harness.engine.start_count.borrow(), 0);
+        } else {
+            harness.wait_for_starts(1).await;
+        }
         harness.task.abort();
     }
 }
