@@ -5,6 +5,7 @@
 mod binds;
 mod builds;
 mod files;
+mod interpolation;
 mod keys;
 mod model;
 mod mounts;
@@ -36,6 +37,8 @@ pub(crate) struct Translation {
     pub(crate) warnings: Vec<String>,
     /// The origin of each app's image. An app with `x-socialweb.image_volumes` has none, since its image is complete.
     pub(crate) origins: BTreeMap<String, Origin>,
+    /// The apps that the file has, but whose profile is not active.
+    pub(crate) inactive: Vec<String>,
 }
 
 /// The origin of a service's image.
@@ -125,6 +128,7 @@ pub(crate) fn read(
     let names: Vec<&str> = definitions.filter_map(|definition| definition.environment.as_deref()).collect();
     let input = translate::Input {
         document: &document,
+        written: compose.read_as_written(file.as_deref(), name).unwrap_or_default(),
         directory,
         files: &files::HostFiles::new(directory),
         variables: compose.variables(&names)?,

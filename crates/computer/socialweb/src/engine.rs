@@ -1,6 +1,7 @@
 //! Builds, inspects and saves images, by running the local Docker or Podman.
 
 mod build;
+mod dotenv_files;
 
 pub(crate) use build::{Build, BuildSecret, Builder, find_dockerfile};
 

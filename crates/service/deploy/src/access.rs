@@ -70,6 +70,9 @@ pub struct NewCredential {
     /// The member who creates it.
     #[serde(skip)]
     pub created_by: Option<String>,
+    /// The result of [`has_private_routes`](crate::has_private_routes), if the cluster is public.
+    #[serde(skip)]
+    pub has_private_routes: bool,
 }
 
 /// A new share link or header secret. Its token cannot be read again.
@@ -116,14 +119,14 @@ pub async fn set_mode(workspace: &Client, cluster: Cluster, mode: AccessMode) ->
     update(workspace, &cluster, &Change { access: Some(mode), ..Change::default() }).await
 }
 
-/// Creates a share link or header secret of a private cluster.
+/// Creates a share link or header secret of a cluster that is private, or has private routes.
 pub async fn create_credential(
     workspace: &Client,
     cluster: &Cluster,
     new: &NewCredential,
 ) -> Result<CreatedCredential, Error> {
     // The holder of a link would take the site for a private one.
-    if !cluster.is_private() {
+    if !cluster.is_private() && !new.has_private_routes {
         return Err(Error::Conflict(format!("cluster {:?} is public; make it private first", name_of(cluster))));
     }
     let is_link = new.kind == CredentialKind::Link;
@@ -268,7 +271,13 @@ mod tests {
     use std::sync::Arc;
 
     fn link(name: &str, ttl_seconds: Option<u32>) -> NewCredential {
-        NewCredential { kind: CredentialKind::Link, name: name.to_owned(), ttl_seconds, created_by: None }
+        NewCredential {
+            kind: CredentialKind::Link,
+            name: name.to_owned(),
+            ttl_seconds,
+            created_by: None,
+            has_private_routes: false,
+        }
     }
 
     async fn public_cluster() -> (Client, Cluster) {

@@ -2,24 +2,27 @@
 
 mod base;
 mod other_apps;
+mod replacement;
 mod unchanged;
 mod update;
 
+pub(crate) use replacement::{Lineage, SOURCE_ANNOTATION, check as check_replacement, repository};
 pub(crate) use update::Update;
 
 use crate::cluster_settings::is_preview;
 use crate::objects::{self, Kind, Objects};
-use crate::{Error, NAMESPACE, Settings, name_of, text, urls};
+use crate::{Error, NAMESPACE, Settings, name_of, private_urls, text, urls};
 use api::Cluster;
 use controller_runtime::{Client, ClientError};
 use jiff::Timestamp;
+use node_api::image_volumes::REQUIRE_ANNOTATION;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::sync::OnceLock;
 
 pub(crate) const SLEEP_AFTER_SECONDS: i32 = 15 * 60;
-/// Clients of version 0.1.5 refuse some settings unless a run reports this number.
-const SETTINGS_VERSION: u32 = 2;
+/// Tells a client which settings a server knows. Those of version 0.1.5 need at least 2.
+const SETTINGS_VERSION: u32 = 3;
 
 /// The result of a run.
 #[derive(Serialize, Deserialize)]
@@ -38,6 +41,9 @@ pub struct Deployed {
     /// The URL, if the app has one and the server serves Ingresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
+    /// Whether that URL is private even in a public cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_private_url: bool,
     /// The manifests. The Secret has only the values of this run, and the Deployment reads that Secret.
     pub objects: Vec<Value>,
     /// The mistakes that the run has found, but that do not prevent it.
@@ -59,6 +65,11 @@ impl Deployed {
     /// The [`Release::deployed_at`](crate::Release::deployed_at) of this run.
     pub fn deployed_at(&self) -> &str {
         self.objects.iter().find(|object| object["kind"] == "Deployment").map_or("", objects::deployed_at)
+    }
+
+    /// Whether the server has private URLs, the volumes of images, and the check of an inferred name.
+    pub fn has_safe_defaults(&self) -> bool {
+        self.settings_version >= SETTINGS_VERSION
     }
 
     fn new(cluster: &Cluster, settings: &Settings, desired: Objects) -> Self {
@@ -83,6 +94,7 @@ impl Deployed {
             url: ingress
                 .and_then(|ingress| objects::address(cluster, &settings.name, ingress))
                 .map(|address| address.url),
+            has_private_url: ingress.is_some() && private_urls::is_private_in(&desired, &settings.name),
             objects: desired.into_values().map(|object| objects::to_manifest(object, settings)).collect(),
         }
     }
@@ -127,16 +139,24 @@ async fn run(
     let now = Timestamp::now();
     let changed_secrets = OnceLock::new();
     let base_warning = OnceLock::new();
+    let literal = Settings { is_literal: true, ..settings.clone() };
     crate::retry_conflicts(|| async {
         let mut update = Update::read(Some(client), cluster, settings, now).await?;
+        let preview_warning = check_replacement(client, &update, is_preview).await?;
         let mut urls = urls::read(client, cluster, update.template()).await?;
         urls.extend(update.url().map(|url| (settings.name.clone(), url)));
         other_apps::check_references(client, cluster, settings, &urls).await?;
         update.set_urls(&urls);
-        // Scripts repeat the command of a database. An app with a URL has always restarted at each run.
-        let template = update.template();
-        let may_have_moved = objects::find_container(&template["spec"]["containers"])["imagePullPolicy"] == "Always";
-        let unchanged = !objects::has_url(template) && !may_have_moved && update.is_unchanged();
+        let mut volume_warning = None;
+        if may_hold_data_in_container(&update) {
+            let mut repetition = Update::read(Some(client), cluster, &literal, now).await?;
+            repetition.set_urls(&urls);
+            if keeps_release(&repetition) {
+                volume_warning = missing_volume_warning(&repetition);
+                update = repetition;
+            }
+        }
+        let unchanged = keeps_release(&update);
         if unchanged {
             update.keep_release();
         }
@@ -149,9 +169,8 @@ async fn run(
                 "{name} belongs to the project {project}, whose next run returns it to its Compose file"
             ));
         }
-        if is_preview && base.is_new_app() {
-            deployed.warnings.extend(other_apps::new_app_in_preview(client, &settings.name).await?);
-        }
+        deployed.warnings.extend(preview_warning);
+        deployed.warnings.extend(volume_warning);
         if !dry_run {
             // After a conflict, the Secret may already have its new values.
             let changed = changed_secrets.get_or_init(|| objects::changed_secrets(settings, &base.objects, desired));
@@ -163,9 +182,34 @@ async fn run(
     .await
 }
 
+/// Scripts repeat the command of a database. An app with a URL has always restarted at each run.
+fn keeps_release(update: &Update<'_>) -> bool {
+    let template = update.template();
+    let may_have_moved = objects::find_container(&template["spec"]["containers"])["imagePullPolicy"] == "Always";
+    !objects::has_url(template) && !may_have_moved && update.is_unchanged()
+}
+
+/// Whether the app's release is older than the volumes of images. A restart that only adds them would erase their data.
+fn may_hold_data_in_container(update: &Update<'_>) -> bool {
+    let before = &update.before(Kind::Deployment)["spec"]["template"];
+    let removes_volume = update.settings.unset.iter().any(|item| item.starts_with('/'));
+    !objects::has_url(before) && objects::annotation(before, REQUIRE_ANNOTATION).is_empty() && !removes_volume
+}
+
+fn missing_volume_warning(update: &Update<'_>) -> Option<String> {
+    let needs_none = update.settings.image_defaults.as_ref().is_some_and(|image| image.volumes.is_empty());
+    if needs_none || objects::has_claims(&update.template()["spec"]) {
+        return None;
+    }
+    Some(format!(
+        "{} has no volume yet; its next change restarts it with one for each VOLUME of its image, so save its data first",
+        update.settings.name
+    ))
+}
+
 pub(crate) async fn read(client: &Client, settings: &Settings) -> Result<Objects, ClientError> {
     let mut current = Objects::new();
-    for (kind, name) in objects::keys(settings) {
+    for (kind, name) in objects::possible_keys(settings) {
         if let Some(object) = client.dynamic(kind.api_kind()).get(NAMESPACE, &name).await? {
             current.insert((kind, name), object);
         }

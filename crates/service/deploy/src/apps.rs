@@ -11,7 +11,7 @@ use crate::{
 };
 use api::Cluster;
 use controller_runtime::{Client, DeleteOptions, ListOptions, Propagation};
-use node_api::apps::{START_AFTER_ANNOTATION, names};
+use node_api::apps::{ARGUMENT_VARIABLE_PREFIX, START_AFTER_ANNOTATION, names};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +50,9 @@ pub struct App {
     /// Whether only the other apps of its cluster reach it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub internal: bool,
+    /// Whether its URL is private even in a public cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_private_url: bool,
     /// Whether it is a one-time service, which has no replicas.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_once: bool,
@@ -108,6 +111,9 @@ pub struct DeletedApp {
     pub deleted: Vec<String>,
     /// The claims that keep their data.
     pub kept_claims: Vec<String>,
+    /// The Secret that keeps the app's secret values.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_secret: Option<String>,
 }
 
 impl App {
@@ -151,6 +157,7 @@ impl App {
             url: address.map(|address| address.url),
             project: deployment["metadata"]["labels"][PROJECT_LABEL].as_str().map(str::to_owned),
             internal: !has_url(template),
+            has_private_url: crate::private_urls::is_private(ingress),
             runs_once: command::runs_once(template),
             replicas: stopped_replicas.or(deployment["spec"]["replicas"].as_u64()).unwrap_or(1),
             ready_replicas: deployment["status"]["readyReplicas"].as_u64().unwrap_or(0),
@@ -201,7 +208,11 @@ impl AppDetails {
                 .collect(),
             release_command: command::release_command(&deployment["spec"]["template"]),
             env: literals.into_iter().map(entry_of).collect(),
-            secrets: references.into_iter().map(name_of).collect(),
+            secrets: references
+                .into_iter()
+                .map(name_of)
+                .filter(|name| !name.starts_with(ARGUMENT_VARIABLE_PREFIX))
+                .collect(),
             other_volumes: claims.len().saturating_sub(volumes.len()),
             volumes,
             domains: crate::hosts::hosts_of(&ingress).map(str::to_owned).collect(),
@@ -233,18 +244,19 @@ pub(crate) async fn read_deployment(client: &Client, name: &str) -> Result<Value
 }
 
 /// Begins to delete the objects of an app. Its claims are kept, unless `delete_volumes` is set and no other app
-/// mounts them.
+/// mounts them. Without `delete_volumes`, an app with claims also keeps the secret values that open their data.
 pub async fn delete_app(client: &Client, name: &str, delete_volumes: bool) -> Result<DeletedApp, Error> {
-    delete_objects(client, name, delete_volumes, None).await
+    check_name(name)?;
+    let keeps_secrets = !delete_volumes && crate::remains::record(client, name).await?;
+    delete_objects(client, name, delete_volumes, keeps_secrets).await
 }
 
 pub(crate) async fn delete_objects(
     client: &Client,
     name: &str,
     delete_volumes: bool,
-    kept_secret: Option<&str>,
+    keeps_secrets: bool,
 ) -> Result<DeletedApp, Error> {
-    check_name(name)?;
     let selector = ListOptions::labels(format!("{},{NAME_LABEL}={name}", managed_selector()));
     let mut result = DeletedApp::default();
     let mut other_apps = Vec::new();
@@ -258,7 +270,8 @@ pub(crate) async fn delete_objects(
         let api = client.dynamic(kind.api_kind());
         for object in api.list(NAMESPACE, &selector).await? {
             let object_name = text(&object["metadata"]["name"]);
-            if kind == Kind::Secret && kept_secret == Some(object_name) {
+            if kind == Kind::Secret && keeps_secrets && object_name == crate::secrets::shared_name(name) {
+                result.kept_secret = Some(object_name.to_owned());
                 continue;
             }
             if kind == Kind::PersistentVolumeClaim && (!delete_volumes || shared_claims.contains(object_name)) {

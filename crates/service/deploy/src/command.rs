@@ -15,7 +15,8 @@ use controller_runtime::{
 };
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use node_api::apps::{NOT_COPIED_ANNOTATION, START_AFTER_ANNOTATION, names};
+use node_api::apps::{NOT_COPIED_ANNOTATION, START_AFTER_ANNOTATION, argument_variable, names};
+use node_api::image_volumes::{MISSING_REASON, REQUIRE_ANNOTATION};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -100,6 +101,8 @@ impl Command {
         objects::pin_image(&mut template, release.findings.digest.as_deref());
         let id = format!("{name}-run-{}", job_suffix(&Timestamp::now().to_string()));
         objects::set_annotation(&mut template, NOT_COPIED_ANNOTATION, "true");
+        // The controller adds volumes only to releases.
+        objects::set_annotation(&mut template, REQUIRE_ANNOTATION, "");
         let seconds = self.timeout_seconds.unwrap_or(DEFAULT_TIMEOUT_SECONDS);
         let mut job = build_job(&deployment, template, &id, &self.command, seconds.into());
         objects::set_annotation(&mut job, NOT_COPIED_ANNOTATION, "true");
@@ -162,9 +165,8 @@ impl Status {
 
     /// Reads the state without the output.
     pub(crate) async fn of_job(client: &Client, cluster: &Cluster, job: &Value) -> Result<Self, ClientError> {
-        let selector = format!("batch.kubernetes.io/job-name={}", text(&job["metadata"]["name"]));
-        let pods: Value = client.get_json(&list_path("/api/v1", "pods", &selector)).await?;
-        let newest = elements(&pods["items"]).iter().max_by_key(|pod| text(&pod["metadata"]["creationTimestamp"]));
+        let pods = list_pods(client, text(&job["metadata"]["name"])).await?;
+        let newest = pods.iter().max_by_key(|pod| text(&pod["metadata"]["creationTimestamp"]));
         let pod = newest.unwrap_or(&Value::Null);
         let (state, message) = assess(cluster, job, pod, Timestamp::now());
         Ok(Self {
@@ -176,6 +178,13 @@ impl Status {
             ..Self::default()
         })
     }
+}
+
+/// Lists the Pods of the Job `id`.
+pub(crate) async fn list_pods(client: &Client, id: &str) -> Result<Vec<Value>, ClientError> {
+    let selector = format!("batch.kubernetes.io/job-name={id}");
+    let pods: Value = client.get_json(&list_path("/api/v1", "pods", &selector)).await?;
+    Ok(elements(&pods["items"]).to_vec())
 }
 
 /// Returns the reason that the Job `id` cannot create its Pod, such as a ResourceQuota. Only an Event has it.
@@ -192,6 +201,9 @@ fn container_state(pod: &Value) -> &Value {
 
 fn assess(cluster: &Cluster, job: &Value, pod: &Value, now: Timestamp) -> (State, String) {
     let container = container_state(pod);
+    if !job["metadata"]["deletionTimestamp"].is_null() && !container["running"].is_object() {
+        return (State::Waiting, "waits for its Pod".to_owned());
+    }
     let exit = &container["terminated"];
     let is_late =
         ["Failed", "FailureTarget"].into_iter().any(|type_| condition(job, type_)["reason"] == "DeadlineExceeded");
@@ -216,7 +228,8 @@ fn assess(cluster: &Cluster, job: &Value, pod: &Value, now: Timestamp) -> (State
         return (State::Failed, "was stopped, because its Pod or its node was removed".to_owned());
     }
     if let Some(failure) = container_failure(pod) {
-        let state = if failure.reason == REGISTRY_UNAVAILABLE { State::Waiting } else { State::Blocked };
+        let is_temporary = [REGISTRY_UNAVAILABLE, MISSING_REASON].contains(&failure.reason.as_str());
+        let state = if is_temporary { State::Waiting } else { State::Blocked };
         return (state, format!("has not run: {}", failure.message));
     }
     if pod.is_null() {
@@ -278,6 +291,12 @@ pub(crate) fn jobs(client: &Client) -> ResourceClient<'_, Value> {
 
 pub(crate) async fn delete_job(client: &Client, id: &str) -> Result<(), ClientError> {
     let options = DeleteOptions::default().with_propagation(Propagation::Background);
+    crate::ignore_not_found(jobs(client).delete(NAMESPACE, id, &options).await)
+}
+
+/// Like [`delete_job`], but the Job stays until its Pods are gone, so that a new one with its name has only its own.
+pub(crate) async fn delete_job_and_pods(client: &Client, id: &str) -> Result<(), ClientError> {
+    let options = DeleteOptions::default().with_propagation(Propagation::Foreground);
     crate::ignore_not_found(jobs(client).delete(NAMESPACE, id, &options).await)
 }
 
@@ -372,7 +391,9 @@ fn build_job(deployment: &Value, mut template: Value, name: &str, command: &[Str
     }
     if !command.is_empty() {
         remove(&mut container, "args");
-        container["command"] = command.iter().map(|word| escape(word)).collect();
+        let keep_reference =
+            |word: &String| if argument_variable(word).is_some() { word.clone() } else { escape(word) };
+        container["command"] = command.iter().map(keep_reference).collect();
     }
     if objects::has_claims(&template["spec"]) {
         container["resources"]["requests"] =

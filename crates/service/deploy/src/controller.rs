@@ -121,7 +121,8 @@ pub fn start(clusters: Arc<dyn Clusters>, informers: &Informers, tasks: &mut Tas
         .watch(&informers.of::<Pod>(), |change| {
             let pod = change.object();
             let mut gates = pod.spec.iter().flat_map(|spec| spec.readiness_gates.iter().flatten());
-            if gates.any(|gate| gate.condition_type == GATE) { keys_of(&change.key, &pod.metadata) } else { Vec::new() }
+            let needs_pass = gates.any(|gate| gate.condition_type == GATE) || lacks_volumes(pod);
+            if needs_pass { keys_of(&change.key, &pod.metadata) } else { Vec::new() }
         })
         .watch(&informers.of::<Secret>(), |change| {
             let app = change.key.name.strip_suffix("-env").filter(|_| &*change.key.namespace == NAMESPACE);
@@ -152,6 +153,13 @@ fn follows_other_apps(deployment: &Deployment) -> bool {
     let has_url_variables =
         annotations.is_some_and(|annotations| annotations.contains_key(crate::urls::SOURCES_ANNOTATION));
     has_url_variables || label(&deployment.metadata, PROJECT_LABEL).is_some()
+}
+
+/// Whether a Pod waits for the volumes of its image. A tag can move to such an image after its release has worked.
+fn lacks_volumes(pod: &Pod) -> bool {
+    let containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    let mut reasons = containers.filter_map(|container| container.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
+    reasons.any(|reason| reason == node_api::image_volumes::MISSING_REASON)
 }
 
 fn activity(cluster: &Cluster) -> (bool, bool, Option<&str>) {

@@ -140,24 +140,6 @@ impl ImageDefaults {
         let may_change_port = command.iter().any(|word| word.contains("port") || word.eq_ignore_ascii_case("-p"));
         if is_own_program && !may_change_port { database_port } else { None }
     }
-
-    /// Warns about each declared volume that is below none of the persistent `mounts`.
-    pub(crate) fn volume_warnings(&self, mounts: &[&str]) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for path in self.volumes.iter().take(MAX_ITEMS).map(|path| path.trim_end_matches('/')) {
-            let contains_path = |mount: &&str| {
-                path.strip_prefix(mount.trim_end_matches('/'))
-                    .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            };
-            if !mounts.iter().any(contains_path) {
-                warnings.push(format!(
-                    "the image keeps data in {path}, which is lost when the cluster sleeps or the Pod is replaced; \
-                     pass --volume {path} to keep it"
-                ));
-            }
-        }
-        warnings
-    }
 }
 
 #[cfg(test)]
@@ -176,14 +158,5 @@ mod tests {
         assert!(port(json!({"80/tcp": {}, "443/tcp": {}})).unwrap_err().contains("exposed ports 80, 443"));
         assert!(port(Value::Null).unwrap_err().contains("such as 8080"));
         assert_eq!(defaults(Value::Null), ImageDefaults::default());
-    }
-
-    #[test]
-    fn a_declared_volume_needs_a_mount_at_or_above_it() {
-        let image = defaults(json!({"Volumes": {"/srv/data/": {}}}));
-        for (mount, is_kept) in [("/srv/data", true), ("/srv", true), ("/srv/dat", false), ("/srv/data/a", false)] {
-            assert_eq!(image.volume_warnings(&[mount]).is_empty(), is_kept, "{mount}");
-        }
-        assert!(image.volume_warnings(&[])[0].ends_with("pass --volume /srv/data to keep it"));
     }
 }

@@ -2,28 +2,35 @@
 //!
 //! An existing object is edited rather than generated again, so that changes from kubectl or the console are kept.
 
+mod arguments;
+mod image_volumes;
 mod network;
 mod project;
 mod volumes;
 
+pub(crate) use arguments::ARGUMENT_KEY_PREFIX;
+pub(crate) use image_volumes::{mount_volumes, reported_volumes};
 pub(crate) use network::{has_url, http_port, main_port, remove_ingress_port};
 pub(crate) use project::{IMAGE_ANNOTATION, PROJECT_LABEL};
 pub(crate) use volumes::{
-    JOINING_CPU_MILLIS, JOINING_MEMORY_MIB, has_claims, keep_volumes, persistent_mounts, short_hash, volume_warnings,
+    JOINING_CPU_MILLIS, JOINING_MEMORY_MIB, claim_name, has_claims, keep_volumes, persistent_mounts, short_hash,
+    volume_warnings,
 };
 
+use crate::apply::{SOURCE_ANNOTATION, repository};
 use crate::command::{RELEASE_COMMAND_ANNOTATION, runs_once};
 use crate::hosts::{Address, FRONT_ANNOTATION};
 use crate::releases::pause;
-use crate::{Error, NAMESPACE, Settings, elements, short_names, text, urls};
+use crate::{Error, NAMESPACE, Settings, elements, private_urls, secrets, short_names, text, urls};
 use api::Cluster;
+use api::volumes::GROW_ANNOTATION;
 use data_encoding::BASE64;
 use jiff::Timestamp;
 use node_api::apps::{PROBE_EARLY_ANNOTATION, START_AFTER_ANNOTATION};
 use node_api::volume::SEED_VOLUMES_ANNOTATION;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use volumes::{adopt_claim, claim_name, edit_claim, edit_volumes, replacement_claim};
+use volumes::{adopt_claim, edit_claim, edit_volumes, replacement_claim};
 
 pub(crate) const NAME_LABEL: &str = "app.kubernetes.io/name";
 pub(crate) const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
@@ -76,14 +83,20 @@ impl Kind {
 pub(crate) type Objects = BTreeMap<(Kind, String), Value>;
 
 /// Lists the objects that a run with these settings may write.
-pub(crate) fn keys(settings: &Settings) -> Vec<(Kind, String)> {
+pub(crate) fn possible_keys(settings: &Settings) -> BTreeSet<(Kind, String)> {
+    let image_volumes = image_volumes::declared(settings);
+    let claims = image_volumes.iter().map(|volume| (Kind::PersistentVolumeClaim, claim_name(settings, volume)));
+    keys(settings).into_iter().chain(claims).collect()
+}
+
+fn keys(settings: &Settings) -> Vec<(Kind, String)> {
     let mut keys = vec![(Kind::Secret, secret_name(settings))];
     keys.extend(settings.volumes.iter().map(|volume| (Kind::PersistentVolumeClaim, claim_name(settings, volume))));
     keys.extend([Kind::Deployment, Kind::Service, Kind::Ingress].map(|kind| (kind, settings.name.clone())));
     keys
 }
 
-/// Returns the desired objects. `current` holds those of [`keys`] that exist.
+/// Returns the desired objects. `current` holds those of [`possible_keys`] that exist.
 pub(crate) fn build(
     settings: &Settings,
     cluster: &Cluster,
@@ -92,8 +105,12 @@ pub(crate) fn build(
 ) -> Result<Objects, Error> {
     let mut remaining = settings.clone();
     remaining.volumes.retain(|volume| replacement_claim(settings, volume, current).is_none());
+    let deployment = current.get(&(Kind::Deployment, settings.name.clone())).unwrap_or(&Value::Null);
+    if settings.service.is_none() && !settings.is_literal {
+        image_volumes::add_declared(&mut remaining, &deployment["spec"]["template"])?;
+    }
     if let Some(secret) = current.get(&(Kind::Secret, secret_name(settings))) {
-        project::add_stored_values(&mut remaining, secret);
+        add_stored_values(&mut remaining, secret, deployment.is_null());
     }
     let settings = &remaining;
     let mut desired = Objects::new();
@@ -129,7 +146,50 @@ pub(crate) fn build(
         }
         desired.insert(key, object);
     }
+    if !settings.is_literal {
+        hide_arguments(settings, current, &mut desired)?;
+    }
+    if let Some(access) = settings.url_access {
+        private_urls::set_access(&mut desired, &settings.name, access);
+    }
     Ok(desired)
+}
+
+/// Takes values from the app's Secret, which can outlast the app. A project's service gets those of its variables without a
+/// value, and any other new app all that the run does not name.
+fn add_stored_values(settings: &mut Settings, secret: &Value, is_new: bool) {
+    for (name, value) in secret["data"].as_object().into_iter().flatten() {
+        let is_wanted = if let Some(service) = &settings.service {
+            service.variables.get(name).is_some_and(Option::is_none)
+        } else {
+            let is_named = [&settings.env, &settings.secrets, &settings.url_variables]
+                .iter()
+                .any(|given| given.contains_key(name));
+            is_new && is_managed(secret) && !is_named && !settings.is_unset(name) && !name.starts_with('.')
+        };
+        let bytes = BASE64.decode(text(value).as_bytes()).ok();
+        if is_wanted && let Some(value) = bytes.and_then(|bytes| String::from_utf8(bytes).ok()) {
+            settings.secrets.insert(name.clone(), value);
+        }
+    }
+}
+
+/// Applies [`arguments::hide`]. The app gets a Secret if only its commands need one.
+fn hide_arguments(settings: &Settings, current: &Objects, desired: &mut Objects) -> Result<(), Error> {
+    let key = (Kind::Secret, secret_name(settings));
+    let before = desired.get(&key).map(secrets::values_of).unwrap_or_default();
+    let mut values = before.clone();
+    if let Some(deployment) = desired.get_mut(&(Kind::Deployment, settings.name.clone())) {
+        arguments::hide(&mut deployment["spec"]["template"], &mut values, settings)?;
+    }
+    if values != before {
+        if let Some(existing) = current.get(&key) {
+            check_editable(Kind::Secret, &key.1, existing)?;
+        }
+        let missing = new_object(Kind::Secret, &key.1, settings);
+        desired.entry(key).or_insert(missing)["data"] = values.into();
+    }
+    Ok(())
 }
 
 /// Removes the fields that the server sets, and the secret values that `settings` does not contain.
@@ -201,6 +261,9 @@ fn new_object(kind: Kind, name: &str, settings: &Settings) -> Value {
     object["apiVersion"] = kind.api_kind().api_version().into();
     object["kind"] = format!("{kind:?}").into();
     object["metadata"] = json!({"name": name, "namespace": NAMESPACE, "labels": labels});
+    if kind == Kind::PersistentVolumeClaim {
+        set_annotation(&mut object, GROW_ANNOTATION, "true");
+    }
     object
 }
 
@@ -209,14 +272,14 @@ fn rolling_update() -> Value {
 }
 
 fn secret_name(settings: &Settings) -> String {
-    crate::secrets::shared_name(&settings.name)
+    secrets::shared_name(&settings.name)
 }
 
 /// Returns the keys of the secrets whose values a run replaces or removes.
 pub(crate) fn changed_secrets(settings: &Settings, current: &Objects, desired: &Objects) -> Vec<String> {
     let key = (Kind::Secret, secret_name(settings));
     let Some((before, after)) = current.get(&key).zip(desired.get(&key)) else { return Vec::new() };
-    let values = before["data"].as_object().into_iter().flatten();
+    let values = before["data"].as_object().into_iter().flatten().filter(|(name, _)| !name.starts_with('.'));
     values.filter(|(name, value)| after["data"][name.as_str()] != **value).map(|(name, _)| name.clone()).collect()
 }
 
@@ -242,6 +305,10 @@ fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) 
     let has_url = network::wants_url(settings, &spec["template"])?;
     set_annotation(&mut spec["template"], network::NO_URL_ANNOTATION, if has_url { "" } else { "true" });
     edit_start(&mut spec["template"], settings);
+    image_volumes::edit_requirement(&mut spec["template"], settings);
+    if !settings.image.is_empty() {
+        edit_image_source(&mut spec["template"], settings);
+    }
     urls::edit_sources(&mut spec["template"], settings)?;
     if settings.service.is_some() && spec["replicas"] == 0 {
         spec["replicas"] = 1.into();
@@ -272,6 +339,16 @@ fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) 
     }
     update_strategy(spec, had_claims);
     Ok(())
+}
+
+/// An uploaded image keeps its source while runs name it by its reference.
+fn edit_image_source(template: &mut Value, settings: &Settings) {
+    let earlier = repository(text(&find_container(&template["spec"]["containers"])["image"]));
+    match &settings.image_source {
+        Some(source) => set_annotation(template, SOURCE_ANNOTATION, &repository(source)),
+        None if earlier == repository(&settings.image) => {}
+        None => set_annotation(template, SOURCE_ANNOTATION, ""),
+    }
 }
 
 /// Sets the annotations that decide when a Pod starts, and when it is ready.

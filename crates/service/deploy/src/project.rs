@@ -232,7 +232,7 @@ pub(crate) async fn remove_services(client: &Client, apps: &[String]) -> Result<
     for app in apps.iter().filter(|app| crate::check_name(app).is_ok()).take(MAX_SERVICES) {
         let deployment = client.dynamic(Kind::Deployment.api_kind()).get(NAMESPACE, app).await?;
         if deployment.is_some_and(|deployment| deployment["metadata"]["labels"][PROJECT_LABEL].is_string()) {
-            match crate::apps::delete_objects(client, app, false, Some(&crate::secrets::shared_name(app))).await {
+            match crate::apps::delete_objects(client, app, false, true).await {
                 Ok(_) | Err(Error::NoApp(_)) => {}
                 Err(error) => return Err(error),
             }

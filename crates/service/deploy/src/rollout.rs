@@ -84,6 +84,9 @@ pub struct Rollout {
     /// The URL, if the app has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
+    /// Whether that URL is private even in a public cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_private_url: bool,
     /// The Pod that has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<String>,
@@ -161,6 +164,7 @@ impl Rollout {
             ..Snapshot::new(cluster, deployment, pods, Timestamp::now())
         };
         let mut rollout = judged::report(&history, &snapshot);
+        rollout.has_private_url = rollout.url.is_some() && crate::private_urls::is_private_app(client, name).await?;
         if rollout.outcome == Some(Outcome::Pending)
             && pause::is_paused(&snapshot.deployment)
             && let Some(app) = command::find_earlier(client, &snapshot.deployment).await?
@@ -184,6 +188,7 @@ impl Rollout {
             step,
             message: message.into(),
             url: None,
+            has_private_url: false,
             pod: None,
             log: None,
             warnings: Vec::new(),

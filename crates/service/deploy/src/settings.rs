@@ -2,6 +2,7 @@
 
 use crate::project::Service;
 use crate::{Error, HealthCheck, ImageDefaults, command, domains, urls};
+use api::access::AccessMode;
 use apimachinery::validation::dns1035_label;
 use node_api::apps::MAX_NAMES;
 use oci::{Architecture, DEFAULT_REGISTRY, Reference};
@@ -30,8 +31,14 @@ const MAX_DOMAINS: usize = 15;
 pub struct Settings {
     /// The name of the Deployment, the Service and the Ingress.
     pub name: String,
+    /// Whether the name only follows from the image. Such a run replaces no app that has another repository's image.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_name_inferred: bool,
     /// The image reference. It may be empty for an existing app.
     pub image: String,
+    /// The name that an uploaded image had on its host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_source: Option<String>,
     /// The port on which the container serves HTTP. The first run needs it, unless the image exposes exactly one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u32>,
@@ -72,6 +79,10 @@ pub struct Settings {
     /// Whether the app has a URL. At first it has one, unless its port is that of a well-known database.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub has_url: Option<bool>,
+    /// The visitors that the app's URL admits in a public cluster. At first it is private, unless the app is the cluster's
+    /// first one or has its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub url_access: Option<AccessMode>,
     /// Replaces the entrypoint in one run of the new image before each deployment. An empty list removes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release_command: Option<Vec<String>>,
@@ -96,6 +107,9 @@ pub struct Settings {
     /// Whether it gets the cluster's subdomain although it has another name.
     #[serde(skip)]
     pub(crate) is_front: bool,
+    /// Whether the run adds no volume of the image, and moves no word into the Secret.
+    #[serde(skip)]
+    pub(crate) is_literal: bool,
     /// The complete description of that project's service.
     #[serde(skip)]
     pub(crate) service: Option<Arc<Service>>,
@@ -106,7 +120,7 @@ pub struct Settings {
 pub struct Volume {
     /// The absolute path in the container.
     pub path: String,
-    /// The capacity. By default, a new volume has 1 GiB, and an existing one keeps its size.
+    /// The capacity. Without one, a new volume starts with 1 GiB and grows, and an existing one stays as it is.
     #[serde(rename = "sizeMiB", default, skip_serializing_if = "Option::is_none")]
     pub size_mib: Option<u32>,
     /// Identifies a volume that the services of a project can share.
@@ -168,6 +182,9 @@ impl Settings {
             "the image must be a reference such as nginx:1.27 or ghcr.io/team/app:1".to_owned()
         })?;
         check_name(&self.name)?;
+        require(self.image_source.iter().all(|source| Reference::parse(source, DEFAULT_REGISTRY).is_ok()), || {
+            "the source of the image must be a reference such as shop/web:1".to_owned()
+        })?;
         require(self.port.is_none_or(|port| (1..=65_535).contains(&port)), || {
             "the port must be from 1 to 65535".to_owned()
         })?;

@@ -1,7 +1,9 @@
 //! Gets an app's short name before its release changes, so that a refused name changes nothing.
 
+use crate::apply::Update;
+use crate::cluster_settings::is_preview;
 use crate::hosts::Address;
-use crate::objects::{self, Kind};
+use crate::objects::Kind;
 use crate::{Error, NAMESPACE, Settings, apply, name_of, text};
 use api::Cluster;
 use api::short_names::{MOVE_ANNOTATION, REQUEST_ANNOTATION, REQUEST_CLUSTER_ANNOTATION, Refusal, requested_labels};
@@ -51,7 +53,9 @@ pub async fn claim_short_name(
         Error::Invalid("the server serves no Ingresses, so it has no short names; omit the short name".to_owned())
     })?;
     let current = apply::read(client, settings).await?;
-    let desired = objects::build(settings, cluster, &current, jiff::Timestamp::now())?;
+    let update = Update::read(Some(client), cluster, settings, jiff::Timestamp::now()).await?;
+    apply::check_replacement(client, &update, is_preview(cluster)).await?;
+    let desired = update.desired;
     let (name, ingresses) = (&settings.name, client.dynamic(Kind::Ingress.api_kind()));
     let existing = current.get(&(Kind::Ingress, name.clone()));
     let mut labels: Vec<&str> = existing.into_iter().flat_map(|ingress| requested(cluster, ingress)).collect();

@@ -67,9 +67,9 @@ impl Gateway {
         Ok(Visitor { user: Some(user.to_string()) })
     }
 
-    /// Returns the secret with which the gateway's own request reaches the app of a private cluster.
-    pub(crate) async fn url_check_secret(&self, cluster: &Cluster) -> Result<Option<String>> {
-        if !cluster.is_private() {
+    /// Returns the secret with which the gateway's own request reaches a private app.
+    pub(crate) async fn url_check_secret(&self, cluster: &Cluster, has_private_url: bool) -> Result<Option<String>> {
+        if !cluster.is_private() && !has_private_url {
             return Ok(None);
         }
         let key = self.control_plane.visitor_key().await?;

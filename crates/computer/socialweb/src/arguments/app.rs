@@ -88,7 +88,7 @@ pub(crate) enum AppCommand {
     Delete {
         /// The app's name
         name: String,
-        /// Also delete its volumes with their data
+        /// Also delete its volumes with their data, and its secrets
         #[arg(long, help_heading = "Deletion")]
         delete_volumes: bool,
         /// Do not wait until its Pods are gone

@@ -29,7 +29,7 @@ pub struct DeployOptions {
     /// Set a variable to the URL of this app or of another one in the cluster. Also takes APP/PATH and APP:host
     #[arg(long, value_name = "KEY[=APP]", help_heading = "Container")]
     pub(crate) url_env: Vec<String>,
-    /// Mount a persistent volume, such as /data or /data:5Gi. A new one has 1Gi by default
+    /// Mount a persistent volume, such as /data or /data:5Gi. Without a size, a new one starts with 1Gi and grows
     #[arg(long = "volume", value_name = "PATH[:SIZE]", value_parser = parse_volume, help_heading = "Container")]
     pub(crate) volumes: Vec<Volume>,
     /// The memory that each Pod reserves, and its limit, such as 512Mi. At first it reserves 64Mi and has no limit
@@ -62,6 +62,10 @@ pub struct DeployOptions {
     /// Give the app a URL. At first it has one, unless its port is that of a well-known database
     #[arg(long, conflicts_with = "no_url", help_heading = "Deployment")]
     pub(crate) url: bool,
+    /// `private` admits only members, share links and header secrets to this app's URL; or `public`. At first it is
+    /// private, unless the app is the cluster's first one or has its name
+    #[arg(long, value_name = "MODE", conflicts_with = "no_url", help_heading = "Deployment")]
+    pub(crate) url_access: Option<api::access::AccessMode>,
     /// Start the app only when these apps of the cluster are ready, also after a sleep. With '', wait for none
     #[arg(long, value_name = "APP,...", value_delimiter = ',', help_heading = "Deployment")]
     pub(crate) depends_on: Option<Vec<String>>,
@@ -77,7 +81,7 @@ pub struct DeployOptions {
     /// Also serve this host name
     #[arg(long = "domain", value_name = "HOST", help_heading = "Deployment")]
     pub(crate) domains: Vec<String>,
-    /// Remove a variable, a secret, a mount or a domain of an earlier run. The data of a volume is kept
+    /// Remove a variable, a secret, a mount or a domain of an earlier run, or a volume of the image. The data of a volume is kept
     #[arg(long, value_name = "KEY|PATH|HOST", help_heading = "Deployment")]
     pub(crate) unset: Vec<String>,
     /// Take the image from here [default: a file, else Docker, else Podman, else the registry]

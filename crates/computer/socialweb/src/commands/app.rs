@@ -111,9 +111,7 @@ async fn read_list(backend: &Backend, cluster: Option<&str>) -> Result<AppList> 
 async fn list(backend: &Backend, output: Format, cluster: Option<&str>) -> Result<()> {
     let list = read_list(backend, cluster).await?;
     list.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
-    let row = |app: &App| {
-        vec![app.name.clone(), app.cluster.clone(), state(app), app.url.clone().unwrap_or_else(|| "-".to_owned())]
-    };
+    let row = |app: &App| vec![app.name.clone(), app.cluster.clone(), state(app), describe_url(app)];
     output.print(&list, || match &list.apps[..] {
         [] if list.warnings.is_empty() => format!("no apps; create one with `{PROGRAM} deploy IMAGE`"),
         apps => printable(&table(&["NAME", "CLUSTER", "STATE", "URL"], &apps.iter().map(row).collect::<Vec<_>>())),
@@ -142,6 +140,14 @@ pub(super) fn describe_pods(app: &App) -> String {
     }
 }
 
+fn describe_url(app: &App) -> String {
+    match &app.url {
+        Some(url) if app.has_private_url => format!("{url} (private)"),
+        Some(url) => url.clone(),
+        None => "-".to_owned(),
+    }
+}
+
 fn state(app: &App) -> String {
     if app.failure.is_some() {
         return "failed".to_owned();
@@ -166,7 +172,7 @@ fn describe(details: &AppDetails, rollout: Option<&Rollout>) -> String {
     let mut lines = vec![
         format!("name:      {}", app.name),
         format!("cluster:   {}", app.cluster),
-        format!("url:       {}", app.url.as_deref().unwrap_or("-")),
+        format!("url:       {}", describe_url(app)),
         format!("state:     {}", state(app)),
     ];
     if let Some(rollout) = rollout {
@@ -244,9 +250,12 @@ async fn delete(target: &Target, output: Format, name: &str, delete_volumes: boo
     }
     output.print(&deleted, || {
         let mut lines = vec![format!("app {name} is {}", if no_wait { "being deleted" } else { "deleted" })];
-        let describe_claim =
-            |claim| format!("the volume {claim} keeps its data; deploy with that volume to mount it again");
+        let describe_claim = |claim| format!("the volume {claim} keeps its data");
         lines.extend(deleted.kept_claims.iter().map(describe_claim));
+        if let Some(secret) = &deleted.kept_secret {
+            lines.push(format!("the Secret {secret} keeps its values"));
+            lines.push(format!("deploy {name} again to use them, or repeat this with --delete-volumes to delete them"));
+        }
         printable(&lines.join("\n"))
     })
 }

@@ -15,12 +15,14 @@ pub(super) use command_output::CommandOutput;
 pub(super) use target::{Target, list_cluster_apps};
 pub(super) use wait::{OUTAGE_TIMEOUT, Wait, is_outage};
 
-use super::cluster::{access, connect_to_target};
+use super::cluster::{Backend, access, connect_to_target};
 use crate::arguments::deploy::DeployOptions;
 use crate::output::Format;
 use crate::paths::Paths;
+use crate::program::PROGRAM;
 use crate::remote::printable;
 use anyhow::{Context, Result, bail, ensure};
+use api::access::AccessMode;
 use apimachinery::parse::yaml;
 use apimachinery::validation::dns1123_label;
 use deploy::{ClusterSettings, Deployed, HealthCheck, Settings};
@@ -60,6 +62,10 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     if options.dry_run {
         if source.is_uploaded() {
             eprintln!("note: a dry run uploads no image, so the manifests have a placeholder for its version");
+        } else {
+            eprintln!(
+                "note: the manifests may lack the image's volumes, which the server adds when a node has pulled it"
+            );
         }
         let deployed = target.deploy(paths, Run { dry_run: true, ..run }).await?;
         report_warnings(&deployed);
@@ -67,9 +73,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
         output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests)?;
         return Ok(ExitCode::SUCCESS);
     }
-    // A mistake in the settings should not cost an upload.
-    if source.is_uploaded() {
-        target.deploy(paths, Run { dry_run: true, ..run }).await?;
+    // A mistake in the settings should not cost an upload, and an older gateway ignores some of them.
+    if source.is_uploaded() || matches!(target.backend, Backend::Gateway(_)) {
+        check_defaults(&settings, &target.deploy(paths, Run { dry_run: true, ..run }).await?)?;
     }
     settings.image = source.upload(paths, &target.backend, &settings.name, options.architecture).await?;
     let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
@@ -91,11 +97,44 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     }
     if url.is_some() {
         access::print_visit_note(&target.backend, &target.cluster).await;
+        if deployed.has_private_url && options.url_access.is_none() {
+            print_private_url_note(&target, &deployed).await;
+        }
     }
     let result = json!({"cluster": cluster, "namespace": namespace, "name": name, "image": image, "url": url});
     output
         .print(&result, || printable(&url.clone().unwrap_or_else(|| format!("deployment {name} is in {cluster}"))))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Refuses a private URL that the server would publish, and names the protections that it lacks.
+fn check_defaults(settings: &Settings, preview: &Deployed) -> Result<()> {
+    if preview.has_safe_defaults() {
+        return Ok(());
+    }
+    ensure!(
+        settings.url_access != Some(AccessMode::Private),
+        "the gateway is too old for --url-access; ask its operator to upgrade it"
+    );
+    eprintln!(
+        "warning: this gateway makes each URL of a public cluster public, keeps no VOLUME without --volume, and lets any \
+         image replace an app; ask its operator to upgrade it"
+    );
+    Ok(())
+}
+
+/// A private cluster has its own note.
+async fn print_private_url_note(target: &Target, deployed: &Deployed) {
+    let Deployed { cluster, name, url, .. } = deployed;
+    if target.backend.get(cluster).await.is_ok_and(|cluster| cluster.is_private()) {
+        return;
+    }
+    let note = format!(
+        "the URL of {name} is private; `{PROGRAM} cluster access create-link {cluster} LABEL --url {}` prints a link that \
+         opens it, and --url-access public opens it to everyone",
+        url.as_deref().unwrap_or_default()
+    );
+    eprintln!("{}", printable(&note));
 }
 
 /// Checks that the release which the run has kept is ready, unless its cluster sleeps.
@@ -125,6 +164,9 @@ fn settings(options: &DeployOptions, source: &Source) -> Result<Settings> {
     let mut settings = Settings::default();
     let name = options.name.clone().or_else(|| source.default_name());
     settings.name = name.with_context(|| format!("cannot derive a name from {:?}; pass --name", options.image))?;
+    settings.is_name_inferred = options.name.is_none();
+    settings.image_source = source.own_name(options.architecture);
+    settings.url_access = options.url_access;
     settings.port = options.port.map(u32::from);
     settings.env = variables("--env", &options.env)?;
     for argument in &options.url_env {

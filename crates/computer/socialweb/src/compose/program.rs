@@ -5,7 +5,7 @@
 use super::model::Document;
 use super::{Findings, absolute};
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Seek, Write};
 use std::path::{Path, PathBuf};
@@ -42,12 +42,25 @@ impl Compose {
 
     /// Returns the normalized form of `file`, or of the files in `COMPOSE_FILE`.
     pub(super) fn read(&self, file: Option<&Path>, name: Option<&str>, findings: &mut Findings) -> Result<Document> {
+        run(self.command_for(file, name), findings)
+    }
+
+    /// Like [`Self::read`], without interpolation. Some versions of Compose fail at that if a port has a variable.
+    pub(super) fn read_as_written(&self, file: Option<&Path>, name: Option<&str>) -> Option<Value> {
+        let output = self.command_for(file, name).args(["config", "--no-interpolate"]).output().ok()?;
+        if !output.status.success() {
+            return None;
+        }
+        yaml_serde::from_str(&with_indentation_indicators(&String::from_utf8_lossy(&output.stdout))).ok()
+    }
+
+    fn command_for(&self, file: Option<&Path>, name: Option<&str>) -> Command {
         let mut command = self.command();
         if let Some(file) = file {
             command.arg("--file").arg(file);
         }
         command.args(name.map(|name| format!("--project-name={name}")));
-        run(command, findings)
+        command
     }
 
     /// Returns those of the variables that the environment or the project's dotenv files set.

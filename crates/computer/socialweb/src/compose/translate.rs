@@ -3,7 +3,7 @@
 use super::binds::Binds;
 use super::files::Files;
 use super::model::{self, Document, strings};
-use super::{Findings, Translation, builds, keys, mounts, ports};
+use super::{Findings, Translation, builds, interpolation, keys, mounts, ports};
 use crate::arguments::units;
 use anyhow::{Context, Result, anyhow};
 use apimachinery::validation::dns1123_label;
@@ -18,6 +18,8 @@ use std::path::Path;
 /// The input of a translation.
 pub(super) struct Input<'a> {
     pub(super) document: &'a Document,
+    /// The document without interpolation, or null if that is unknown.
+    pub(super) written: Value,
     /// The project's directory, as an absolute path.
     pub(super) directory: &'a Path,
     pub(super) files: &'a dyn Files,
@@ -78,7 +80,10 @@ pub(super) fn translate(input: &Input, mut findings: Findings) -> Result<Transla
         project.services.push(service);
     }
     findings.ensure_no_refusals()?;
-    Ok(Translation { project, warnings: findings.warnings, origins })
+    let written_names = input.written["services"].as_object().into_iter().flat_map(|services| services.keys());
+    let inactive = written_names.filter(|name| !input.document.services.contains_key(*name));
+    let inactive = inactive.filter_map(|name| app_name(name)).collect();
+    Ok(Translation { project, warnings: findings.warnings, origins, inactive })
 }
 
 fn check_project(input: &Input, findings: &mut Findings) {
@@ -129,6 +134,7 @@ fn translate_service(input: &Input, name: &str, source: &model::Service, finding
         ..Service::default()
     };
     set_commands(source, &mut service, findings);
+    service.secret_words = interpolation::secret_words(&service, &input.written["services"][name]);
     set_privileges(source, &mut service, findings);
     set_network(source, &mut service, findings);
     service.aliases = aliases(input, name, source);

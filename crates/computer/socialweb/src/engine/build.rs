@@ -1,7 +1,8 @@
 //! Builds images with the local Docker or Podman.
 
+use super::dotenv_files::{Leak, find_leak};
 use super::{Engine, identify, is_id, run};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use node_api::Architecture;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -104,9 +105,12 @@ impl Builder {
         } else {
             build.context.join(name)
         };
-        if copies_dotenv(self.engine, &build.context, &dockerfile) {
-            let path = build.context.join(".env");
-            eprintln!("warning: the build copies {} into the image; list it in .dockerignore", path.display());
+        if let Some(Leak { file, ignore_file }) = find_leak(self.engine, &build.context, &dockerfile) {
+            bail!(
+                "the build would copy {file} into the image, where everyone who can pull it reads its passwords; add the \
+                 line `{file}` to {}, or `!{file}` if the image needs the file",
+                ignore_file.display()
+            );
         }
         command.arg("--file").arg(dockerfile);
         for (index, (id, secret)) in build.secrets.iter().enumerate() {
@@ -130,51 +134,22 @@ pub(crate) fn find_dockerfile(directory: &Path) -> Option<PathBuf> {
     [DOCKERFILE, "Containerfile"].iter().map(|name| directory.join(name)).find(|path| path.is_file())
 }
 
-/// Whether a build copies its whole context, with a `.env` that no usual pattern excludes.
-fn copies_dotenv(engine: Engine, context: &Path, dockerfile: &Path) -> bool {
-    let mut ignore_files = vec![PathBuf::from(format!("{}.dockerignore", dockerfile.display()))];
-    if engine == Engine::Podman {
-        ignore_files.push(context.join(".containerignore"));
-    }
-    ignore_files.push(context.join(".dockerignore"));
-    let patterns = ignore_files.iter().find_map(|path| fs::read_to_string(path).ok()).unwrap_or_default();
-    let is_excluded = patterns
-        .split_whitespace()
-        .any(|pattern| matches!(pattern.trim_matches(['*', '/']), "" | "." | ".env" | "./.env"));
-    let instructions = fs::read_to_string(dockerfile).unwrap_or_default().to_uppercase();
-    let copies_context = instructions.lines().any(|line| match &line.split_whitespace().collect::<Vec<_>>()[..] {
-        ["COPY" | "ADD", sources @ .., _] => {
-            !line.contains("--FROM=") && sources.iter().any(|source| matches!(*source, "." | "./" | "*"))
-        }
-        _ => false,
-    });
-    copies_context && !is_excluded && context.join(".env").is_file()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_copied_dotenv_file_is_detected() {
+    fn a_build_that_would_copy_a_dotenv_file_does_not_start() {
         let directory = test_support::tempdir();
         let context = directory.path();
         fs::write(context.join(".env"), "A=1").unwrap();
-        for (instruction, patterns, expected) in [
-            ("COPY . .", "", true),
-            ("copy --chown=1 ./ /app", ".venv\n.env.local\n", true),
-            ("COPY . .", ".git\r\n**/.env*\r\n", false),
-            ("COPY . .", "*\n!src\n", false),
-            ("COPY app.py .", "", false),
-            ("COPY --from=base . .", "", false),
-        ] {
-            fs::write(context.join(DOCKERFILE), instruction).unwrap();
-            fs::write(context.join(".dockerignore"), patterns).unwrap();
-            assert_eq!(
-                copies_dotenv(Engine::Docker, context, &context.join(DOCKERFILE)),
-                expected,
-                "{instruction} {patterns}"
-            );
-        }
+        fs::write(context.join(DOCKERFILE), "FROM scratch\nCOPY . .").unwrap();
+        let builder =
+            Builder { engine: Engine::Podman, flags: &[], architecture: Architecture::Amd64, built: Vec::new() };
+        let build = Build { context: context.to_owned(), ..Build::default() };
+        let error = builder.command(&build, context).unwrap_err().to_string();
+        assert!(error.contains("add the line `.env` to"), "{error}");
+        fs::write(context.join(".dockerignore"), ".env").unwrap();
+        builder.command(&build, context).unwrap();
     }
 }

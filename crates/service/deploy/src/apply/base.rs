@@ -54,10 +54,6 @@ impl Base {
         Ok(Self { objects, secrets, history })
     }
 
-    pub(super) fn is_new_app(&self) -> bool {
-        self.history.is_none()
-    }
-
     pub(super) fn has_working_release(&self) -> bool {
         self.last_working().is_some()
     }

@@ -3,13 +3,11 @@
 use crate::hosts::{FRONT_ANNOTATION, hosts_of};
 use crate::objects::{Kind, annotation, managed_selector};
 use crate::urls::{Urls, split_source};
-use crate::{Error, NAMESPACE, Settings, elements, list_path, text};
+use crate::{Error, NAMESPACE, Settings, text};
 use api::Cluster;
 use controller_runtime::{Client, ListOptions};
 use node_api::apps::{START_AFTER_ANNOTATION, names};
 use serde_json::Value;
-
-const MAX_NAMED_APPS: usize = 8;
 
 /// Refuses a domain that another app has.
 pub(super) async fn check_domains(client: &Client, settings: &Settings) -> Result<(), Error> {
@@ -54,21 +52,6 @@ pub(super) async fn check_no_front(client: &Client) -> Result<(), Error> {
     let other = text(&front["metadata"]["name"]);
     Err(Error::Conflict(format!(
         "the service {other} has the URL of an app with the cluster's name; choose another name"
-    )))
-}
-
-/// Warns that a preview's source lacks the app `name`, if it has others.
-pub(super) async fn new_app_in_preview(client: &Client, name: &str) -> Result<Option<String>, Error> {
-    let list: Value = client.get_json(&list_path("/apis/apps/v1", "deployments", &managed_selector())).await?;
-    let apps = elements(&list["items"]).iter().map(|deployment| text(&deployment["metadata"]["name"]));
-    let flags: Vec<String> = apps.take(MAX_NAMED_APPS).map(|app| format!("--name {app}")).collect();
-    if flags.is_empty() {
-        return Ok(None);
-    }
-    Ok(Some(format!(
-        "the source of this preview has no app {name}, so it starts without that cluster's volumes and secrets; to \
-         update one of its apps, pass {}",
-        flags.join(" or ")
     )))
 }
 

@@ -5,8 +5,10 @@ use super::unchanged::is_same_template;
 use super::{other_apps, read};
 use crate::objects::{self, Kind, Objects};
 use crate::releases::{Draft, History};
-use crate::{Error, NAMESPACE, Outcome, Settings, claims, secrets, urls};
+use crate::remains::Remains;
+use crate::{Error, NAMESPACE, Outcome, Settings, claims, private_urls, secrets, urls};
 use api::Cluster;
+use api::access::AccessMode;
 use controller_runtime::Client;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -15,6 +17,8 @@ pub(crate) struct Update<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) desired: Objects,
     pub(super) base: Base,
+    /// Empty unless the app is new.
+    pub(super) remains: Remains,
     cluster: &'a Cluster,
     current: Objects,
     now: Timestamp,
@@ -30,12 +34,21 @@ impl<'a> Update<'a> {
     ) -> Result<Self, Error> {
         let mut current = Objects::new();
         let mut base = Base::default();
+        let mut remains = Remains::default();
+        let mut completed = settings.clone();
         if let Some(client) = client {
             current = read(client, settings).await?;
+            if settings.service.is_none() && !current.contains_key(&(Kind::Deployment, settings.name.clone())) {
+                remains = Remains::read(client, &settings.name).await?;
+                remains.add_volumes(&mut completed);
+            }
+            if completed.volumes != settings.volumes {
+                current = read(client, &completed).await?;
+            }
             base = Base::read(client, &settings.name, &current).await?;
             other_apps::check_domains(client, settings).await?;
         }
-        let desired = objects::build(settings, cluster, &base.objects, now)?;
+        let mut desired = objects::build(&completed, cluster, &base.objects, now)?;
         let ingress_key = (Kind::Ingress, settings.name.clone());
         let gets_url = desired.contains_key(&ingress_key) && !current.contains_key(&ingress_key);
         if let Some(client) = client
@@ -44,7 +57,17 @@ impl<'a> Update<'a> {
         {
             other_apps::check_no_front(client).await?;
         }
-        Ok(Self { settings, desired, base, cluster, current, now })
+        if let Some(client) = client
+            && gets_url
+            && settings.service.is_none()
+            && settings.url_access.is_none()
+        {
+            let was_private = remains.has_private_url || private_urls::is_private_in(&current, &settings.name);
+            if was_private || private_urls::is_further_app(client, cluster, &settings.name).await? {
+                private_urls::set_access(&mut desired, &settings.name, AccessMode::Private);
+            }
+        }
+        Ok(Self { settings, desired, base, remains, cluster, current, now })
     }
 
     fn get<'b>(&self, objects: &'b Objects, kind: Kind) -> &'b Value {

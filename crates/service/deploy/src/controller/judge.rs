@@ -244,7 +244,7 @@ fn time_of_lasting_failure(snapshot: &Snapshot<'_>, step: Step, pod: Option<&Val
         return (!is_backing_off).then_some(snapshot.now);
     };
     match container_failure(pod)?.reason.as_str() {
-        REGISTRY_UNAVAILABLE => None,
+        REGISTRY_UNAVAILABLE | node_api::image_volumes::MISSING_REASON => None,
         CRASH_LOOP => {
             let container = crashed_container(pod)?;
             let has_exited_twice = container["restartCount"].as_u64() > Some(0);

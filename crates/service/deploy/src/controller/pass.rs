@@ -1,5 +1,6 @@
 //! One pass over one app: observes its current release, sets the readiness gates, and stores the verdict.
 
+mod image_volumes;
 mod start;
 
 use super::judge::{self, Observation, POLL_INTERVAL, Progress, Verdict};
@@ -66,6 +67,9 @@ pub(super) async fn run(
     let mut action = Action::Done;
     // A new release wakes the cluster, and the wake triggers the next pass.
     if !cluster.is_asleep() {
+        if pass.add_image_volumes().await? {
+            return Ok(Action::After(Duration::ZERO));
+        }
         if stored.is_ok()
             && let Some(action) = recovery::release_secret_edit(client, &deployment, &history).await?
         {

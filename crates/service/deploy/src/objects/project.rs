@@ -31,17 +31,6 @@ pub(super) fn edit_secret(secret: &mut Value, service: &Service) {
     }
 }
 
-/// Gives each variable without a value the one in the app's Secret, which outlasts the removal of a service.
-pub(super) fn add_stored_values(settings: &mut Settings, secret: &Value) {
-    let variables = settings.service.iter().flat_map(|service| &service.variables);
-    for (name, _) in variables.filter(|(_, value)| value.is_none()) {
-        let bytes = secret["data"][name].as_str().and_then(|value| data_encoding::BASE64.decode(value.as_bytes()).ok());
-        if let Some(value) = bytes.and_then(|bytes| String::from_utf8(bytes).ok()) {
-            settings.secrets.insert(name.clone(), value);
-        }
-    }
-}
-
 /// No variable's name starts with a dot.
 fn file_key(mount_path: &str, name: &str, file: &File) -> String {
     let prefix = if file.is_secret { SECRET_KEY_PREFIX } else { CONFIG_KEY_PREFIX };

@@ -127,3 +127,72 @@ fn a_manifest_has_no_stored_secret_value() {
     assert_eq!(secret["data"], json!({"B": "Mg==", "C": "Mw=="}));
     assert_eq!(to_manifest(secret, &settings(fields))["data"], json!({"C": "Mw=="}));
 }
+
+fn mounted_paths(objects: &Objects) -> Vec<&str> {
+    persistent_mounts(pod(objects)).map(|(path, _)| path).collect()
+}
+
+#[test]
+fn a_volume_of_the_image_gets_a_claim_unless_a_mount_covers_it_or_the_user_has_removed_it() {
+    let image = json!({"volumes": ["/var/data/db", "/cache", "/var"]});
+    let without_parent = json!({"volumes": ["/var/data/db", "/cache"]});
+    let first = run(json!({"imageDefaults": without_parent}), &first_run()).unwrap();
+    assert_eq!(mounted_paths(&first), ["/var/data", "/cache"]);
+    let removed = run(json!({"imageDefaults": image, "unset": ["/cache/"]}), &first).unwrap();
+    assert_eq!(mounted_paths(&removed), ["/var/data", "/var"]);
+    let repeated = run(json!({"imageDefaults": image}), &removed).unwrap();
+    assert_eq!(mounted_paths(&repeated), ["/var/data", "/var"]);
+    let added = run(json!({"volumes": [{"path": "/cache"}]}), &repeated).unwrap();
+    let template = &of_kind(&added, Kind::Deployment)["spec"]["template"];
+    assert_eq!(annotation(template, node_api::image_volumes::REQUIRE_ANNOTATION), "[]");
+
+    let paths: Vec<String> = (0..16).map(|index| format!("/{index}")).collect();
+    let error = run(json!({"imageDefaults": {"volumes": paths}}), &first_run()).unwrap_err();
+    assert!(error.to_string().contains("at most 16 volumes"), "{error}");
+}
+
+#[test]
+fn a_claim_grows_until_its_size_is_stated_and_never_shrinks() {
+    let with_size = |size: Value, current: &Objects| {
+        run(json!({"port": 80, "volumes": [{"path": "/data", "sizeMiB": size}]}), current)
+    };
+    let state = |objects: &Objects| {
+        let claim = of_kind(objects, Kind::PersistentVolumeClaim);
+        json!([claim["spec"]["resources"]["requests"]["storage"], annotation(claim, GROW_ANNOTATION)])
+    };
+    assert_eq!(state(&first_run()), json!(["64Mi", ""]));
+    let mut objects = with_size(Value::Null, &Objects::new()).unwrap();
+    assert_eq!(state(&objects), json!(["1024Mi", "true"]));
+    let (_, claim) = objects.iter_mut().find(|(key, _)| key.0 == Kind::PersistentVolumeClaim).unwrap();
+    claim["spec"]["resources"]["requests"]["storage"] = "4Gi".into();
+    claim["status"]["capacity"]["storage"] = "4Gi".into();
+    for (size, expected) in [
+        (Value::Null, json!(["4Gi", "true"])),
+        (json!(2048), json!(["4Gi", ""])),
+        (json!(2048), json!(["4Gi", ""])),
+        (json!(8192), json!(["8192Mi", ""])),
+        (Value::Null, json!(["8192Mi", ""])),
+    ] {
+        objects = with_size(size, &objects).unwrap();
+        assert_eq!(state(&objects), expected);
+    }
+    assert!(with_size(json!(2048), &objects).unwrap_err().to_string().contains("cannot shrink"));
+}
+
+#[test]
+fn a_word_with_the_value_of_a_secret_stays_in_the_secret_while_a_command_has_it() {
+    let fields = json!({
+        "port": 80, "secrets": {"PASSWORD": "hunter2"}, "command": ["serve", "--key=hunter2$$"],
+        "healthCheck": {"command": ["/bin/sh", "-c", "ping hunter2"]}, "releaseCommand": ["migrate", "hunter2"],
+    });
+    let first = run(fields, &Objects::new()).unwrap();
+    assert!(!of_kind(&first, Kind::Deployment).to_string().contains("hunter2"));
+    assert_eq!(pod(&first)["containers"][0]["command"], json!(["serve", "$(SOCIALWEB_ARGUMENT_COMMAND_1)"]));
+    let stored = &of_kind(&first, Kind::Secret)["data"][".config-_SOCIALWEB_ARGUMENT_COMMAND_1"];
+    assert_eq!(*stored, BASE64.encode(b"--key=hunter2$$"));
+    assert_eq!(run(json!({}), &first).unwrap(), first);
+
+    let reset = run(json!({"command": [], "healthCheck": {}, "releaseCommand": []}), &first).unwrap();
+    assert_eq!(field_of_each(&pod(&reset)["containers"][0]["env"], "name"), ["PORT", "PASSWORD"]);
+    assert_eq!(secrets::values_of(of_kind(&reset, Kind::Secret)).len(), 1);
+}

@@ -1,9 +1,11 @@
 //! The claims of an app, and their mounts.
 
 use super::{
-    CONTAINER, Kind, MANAGED_BY_LABEL, MANAGER, NAME_LABEL, Objects, check_editable, edit_list, find_container, upsert,
+    CONTAINER, DEFAULT_VOLUME_MIB, Kind, MANAGED_BY_LABEL, MANAGER, NAME_LABEL, Objects, annotation, check_editable,
+    edit_list, find_container, set_annotation, upsert,
 };
 use crate::{Error, Settings, Volume, elements, text};
+use api::volumes::GROW_ANNOTATION;
 use apimachinery::quantity::Quantity;
 use data_encoding::HEXLOWER;
 use node_api::volume::SEED_VOLUMES_ANNOTATION;
@@ -17,6 +19,8 @@ pub(crate) const JOINING_MEMORY_MIB: u32 = 8;
 pub(crate) const JOINING_CPU_MILLIS: u32 = 1;
 const SHARED_CLAIM_PREFIX: &str = "project";
 const NAME_HASH_BYTES: usize = 3;
+/// Marks a claim that had grown beyond the size that a run has then stated, so that later runs may repeat that size.
+const OUTGROWN_ANNOTATION: &str = "socialweb.computer/outgrown";
 
 /// The name of a claim has a hash of the app and the path, so a claim with that name was restored for this app.
 pub(super) fn adopt_claim(name: &str, claim: &Value, settings: &Settings) -> Result<Value, Error> {
@@ -47,7 +51,7 @@ pub(super) fn volume_name(settings: &Settings, volume: &Volume) -> String {
     if prefix.is_empty() { hash } else { format!("{prefix}-{hash}") }
 }
 
-pub(super) fn claim_name(settings: &Settings, volume: &Volume) -> String {
+pub(crate) fn claim_name(settings: &Settings, volume: &Volume) -> String {
     let owner = if volume.shared_name.is_some() { SHARED_CLAIM_PREFIX } else { &settings.name };
     format!("{owner}-{}", volume_name(settings, volume))
 }
@@ -71,11 +75,22 @@ pub(super) fn replacement_claim<'a>(settings: &Settings, volume: &Volume, object
     (claim != claim_name(settings, volume)).then_some(claim)
 }
 
+/// Gives a claim its stated size, which ends its growth.
 pub(super) fn edit_claim(claim: &mut Value, name: &str, settings: &Settings) -> Result<(), Error> {
     let volume = settings.volumes.iter().find(|volume| claim_name(settings, volume) == name);
     let Some((volume, size_mib)) = volume.and_then(|volume| Some((volume, volume.size_mib?))) else { return Ok(()) };
+    let size = i64::from(size_mib) << 20;
+    let request = Quantity::from_value(&claim["spec"]["resources"]["requests"]["storage"]);
+    let request = request.map_or(0, |request| request.value());
+    let was_raised = annotation(claim, GROW_ANNOTATION) == "true" && request != i64::from(DEFAULT_VOLUME_MIB) << 20;
+    let has_outgrown = request > size && (was_raised || annotation(claim, OUTGROWN_ANNOTATION) == "true");
+    set_annotation(claim, GROW_ANNOTATION, "");
+    set_annotation(claim, OUTGROWN_ANNOTATION, if has_outgrown { "true" } else { "" });
+    if has_outgrown {
+        return Ok(());
+    }
     let capacity = &claim["status"]["capacity"]["storage"];
-    if Quantity::from_value(capacity).is_ok_and(|capacity| capacity.value() > i64::from(size_mib) << 20) {
+    if Quantity::from_value(capacity).is_ok_and(|capacity| capacity.value() > size) {
         let path = volume.mount_path();
         let capacity = text(capacity);
         return Err(Error::Invalid(format!("the volume {path} has {capacity} and cannot shrink; omit its size")));
@@ -129,19 +144,14 @@ pub(crate) fn persistent_mounts(pod: &Value) -> impl Iterator<Item = (&str, &str
     mounts.filter_map(move |mount| Some((text(&mount["mountPath"]), *claims.get(text(&mount["name"]))?)))
 }
 
-/// Compares the volumes of the settings and of the image with the mounts of the `desired` Deployment.
+/// Compares the volumes of the settings with the mounts of the `desired` Deployment.
 pub(crate) fn volume_warnings(settings: &Settings, desired: &Objects) -> Vec<String> {
-    let Some(deployment) = desired.get(&(Kind::Deployment, settings.name.clone())) else { return Vec::new() };
     let mut warnings = Vec::new();
     for volume in &settings.volumes {
         if let Some(claim) = replacement_claim(settings, volume, desired) {
             let path = volume.mount_path();
             warnings.push(format!("{path} keeps the claim {claim}, which `deploy` did not create and does not resize"));
         }
-    }
-    if let Some(defaults) = &settings.image_defaults {
-        let mounts = persistent_mounts(&deployment["spec"]["template"]["spec"]);
-        warnings.extend(defaults.volume_warnings(&Vec::from_iter(mounts.map(|(path, _)| path))));
     }
     warnings
 }

@@ -42,8 +42,7 @@ fn claims_of(deployment: &Value) -> BTreeMap<&str, &str> {
 /// A run that would create a preview is checked against the source, and the refusal leaves no cluster.
 fn deletion_advice(app: &str, cluster: &Cluster) -> String {
     let name = name_of(cluster);
-    let advice =
-        format!("run `app delete {app} --cluster {name}` first, which keeps its volumes but deletes its secret values");
+    let advice = format!("run `app delete {app} --cluster {name}` first, which keeps its volumes");
     if cluster.metadata.uid.is_some() {
         return advice;
     }
@@ -163,13 +162,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_advised_deletion_names_its_loss_and_a_missing_cluster() {
+    fn the_advised_deletion_names_a_missing_cluster() {
         let mut cluster = crate::new_cluster("pr-1");
         assert!(deletion_advice("db", &cluster).contains("pr-1 does not exist yet"));
         cluster.metadata.uid = Some("1".to_owned());
         assert_eq!(
             deletion_advice("db", &cluster),
-            "run `app delete db --cluster pr-1` first, which keeps its volumes but deletes its secret values"
+            "run `app delete db --cluster pr-1` first, which keeps its volumes"
         );
     }
 }

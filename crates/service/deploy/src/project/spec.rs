@@ -69,6 +69,9 @@ pub struct Service {
     pub entrypoint: Vec<String>,
     /// Replaces the image's arguments.
     pub arguments: Vec<String>,
+    /// The words of its commands and its health check that are stored as secrets.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub secret_words: BTreeSet<String>,
     /// Replaces the image's working directory.
     pub working_directory: Option<String>,
     /// `USER[:GROUP]`, with names or numbers.
@@ -166,7 +169,7 @@ pub enum Mount {
         name: Option<String>,
         /// The directory of the volume to mount.
         sub_path: Option<String>,
-        /// By default, a new volume has 1 GiB, and an existing one keeps its size.
+        /// See [`Volume::size_mib`](crate::Volume::size_mib).
         #[serde(rename = "sizeMiB")]
         size_mib: Option<u32>,
         /// Whether the service only reads it.

@@ -1,6 +1,6 @@
 //! Names the differences between two releases. No name contains the value of a variable.
 
-use crate::objects::{annotation, find_container, persistent_mounts};
+use crate::objects::{ARGUMENT_KEY_PREFIX, annotation, find_container, persistent_mounts};
 use crate::{elements, text};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +37,9 @@ pub(super) fn between(before: &Value, after: &Value) -> Vec<String> {
 
 /// Names a key of an app's Secret. That of a file has the form `.KIND-NAME-HASH`.
 pub(super) fn describe_key(key: &str) -> String {
+    if key.starts_with(ARGUMENT_KEY_PREFIX) {
+        return "command".to_owned();
+    }
     let file = key.strip_prefix('.').and_then(|key| key.split_once('-')?.1.rsplit_once('-'));
     file.map_or_else(|| format!("secret {key}"), |(name, _)| format!("file {name}"))
 }
@@ -55,6 +58,9 @@ pub(super) fn shorten(mut changes: Vec<String>) -> Vec<String> {
 fn variables(container: &Value) -> BTreeMap<String, &str> {
     let mut variables = BTreeMap::new();
     for variable in elements(&container["env"]) {
+        if text(&variable["name"]).starts_with(node_api::apps::ARGUMENT_VARIABLE_PREFIX) {
+            continue;
+        }
         let kind = if variable["valueFrom"]["secretKeyRef"].is_object() { "secret" } else { "variable" };
         variables.insert(format!("{kind} {}", text(&variable["name"])), text(&variable["value"]));
     }

@@ -283,7 +283,11 @@ fn describe(deployment: &Value, template: Value, number: u64, earlier: &[Record]
     if !secrets::reads_shared(&template, text(&deployment["metadata"]["name"])) {
         description.secret = submission.as_ref().and_then(|submission| submission.secret.clone());
     }
-    let is_edit = earlier.iter().any(|record| record.deployed_at() == template_deployed_at(&template));
+    let has_image_volumes = |template: &Value| Submission::of(template).is_some_and(|run| run.has_image_volumes);
+    let is_edit = earlier.iter().any(|record| {
+        record.deployed_at() == template_deployed_at(&template)
+            && has_image_volumes(&record.template) == has_image_volumes(&template)
+    });
     if let Some(submission) = submission
         && !is_edit
     {

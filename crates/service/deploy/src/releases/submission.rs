@@ -63,6 +63,9 @@ pub(crate) struct Submission {
     /// Whether the earlier releases are those of a preview's source, which must not serve in its place.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) replaces_source: bool,
+    /// Whether the controller has added the volumes of the image to the template of the run.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_image_volumes: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) project: Option<ProjectRun>,
 }

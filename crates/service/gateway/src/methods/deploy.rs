@@ -30,6 +30,7 @@ pub(crate) async fn deploy_image(Call { caller, input }: Call) -> Result<Value> 
     let mut settings: Settings = input.parse()?;
     if settings.name.is_empty() {
         settings.name = deploy::default_name(&settings.image).unwrap_or_default();
+        settings.is_name_inferred = true;
     }
     settings.author = Some(super::apps::author(&caller));
     settings.normalize_domains();
@@ -253,7 +254,7 @@ pub(crate) async fn get_rollout(Call { caller, input }: Call) -> Result<Value> {
         && let Some(url) = &rollout.url
         && let Some(listener) = caller.gateway.options.ingress_listener
     {
-        let secret = caller.gateway.url_check_secret(&cluster).await?;
+        let secret = caller.gateway.url_check_secret(&cluster, rollout.has_private_url).await?;
         output["urlCheck"] = json!(listener.check(url, rollout.health_path.as_deref(), secret.as_deref()).await);
     }
     Ok(output)

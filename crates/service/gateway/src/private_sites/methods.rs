@@ -44,6 +44,9 @@ pub(crate) async fn create_credential(Call { caller, input }: Call) -> Result<Va
     check_not_draining(&cluster)?;
     let mut new: NewCredential = input.parse()?;
     new.created_by = caller.member.as_ref().map(|member| member.account.did.to_string());
+    if !cluster.is_private() && cluster.is_running() {
+        new.has_private_routes = deploy::has_private_routes(&caller.client_of(&cluster)).await?;
+    }
     let _lock = caller.gateway.lock_account(&caller.account.did).await;
     // The caller may have been removed while this call waited.
     caller.revalidate().await?;

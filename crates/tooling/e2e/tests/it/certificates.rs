@@ -101,8 +101,9 @@ mod long {
             let fixture = Fixture::with_mode(Mode::InProcess, &flags)?;
             let roots = pebble.roots_file().display().to_string();
             let deploy = |flags: &str| {
-                let line =
-                    format!("deploy {IMAGE} --cluster previews --port 80 --cpu 10m --memory 16Mi {flags} -- httpd -f");
+                let line = format!(
+                    "deploy {IMAGE} --cluster previews --url-access public --port 80 --cpu 10m --memory 16Mi {flags} -- httpd -f"
+                );
                 fixture.cli.run_with_env(&line, &[("SSL_CERT_FILE", &roots)])
             };
             for number in 1..=20 {

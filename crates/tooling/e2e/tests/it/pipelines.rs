@@ -1,6 +1,7 @@
 //! A pipeline ships with a token, as `docs/guides/ci.md` describes it. The nodes are simulated.
 
 mod apps;
+mod defaults;
 mod issuer;
 mod lifetimes;
 mod members;

@@ -28,9 +28,7 @@ pub(super) async fn run(backend: &Backend, output: Format, command: AccessComman
             let change = requested_change(exempt_paths, load_balancers)?;
             let summary = operations::update(backend, &backend.get(&name).await?, &change).await?;
             if summary.access == AccessMode::Public {
-                eprintln!(
-                    "note: cluster {name} is public, so this applies only after `cluster update --access private`"
-                );
+                eprintln!("note: cluster {name} is public, so this applies only to its private URLs");
             }
             output.print(&summary, || printable(&describe(&summary)))
         }
@@ -112,7 +110,7 @@ fn requested_change(mut exempt_paths: Vec<String>, load_balancers: Option<LoadBa
 }
 
 fn new_credential(kind: CredentialKind, name: String, ttl_seconds: Option<u32>) -> NewCredential {
-    NewCredential { kind, name, ttl_seconds, created_by: None }
+    NewCredential { kind, name, ttl_seconds, created_by: None, has_private_routes: false }
 }
 
 fn subdomain_url(cluster: &Cluster) -> Result<&str> {
@@ -137,7 +135,10 @@ fn check_site_url(cluster: &Cluster, url: Url) -> Result<String> {
 async fn default_site_url(backend: &Backend, cluster: &Cluster) -> Result<String> {
     let subdomain_url = subdomain_url(cluster)?;
     // The apps of a stopped cluster cannot be listed.
-    let apps = list_cluster_apps(backend, cluster).await.unwrap_or_default();
+    let mut apps = list_cluster_apps(backend, cluster).await.unwrap_or_default();
+    if !cluster.is_private() {
+        apps.retain(|app| app.has_private_url);
+    }
     let urls: Vec<String> = apps.into_iter().filter_map(|app| app.url).collect();
     let has_subdomain = urls.iter().any(|url| url == subdomain_url.trim_end_matches('/'));
     match urls.as_slice() {

@@ -6,6 +6,7 @@ use crate::commands::cluster::access::operations::{self, VisitToken};
 use anyhow::{Context, Error, Result};
 use api::access::SECRET_HEADER;
 use atproto::Url;
+use deploy::Rollout;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use transport::{http_client, roots, tls};
@@ -15,7 +16,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 /// The secret of a killed run remains this long.
 const LOCAL_SECRET_LIFETIME_SECS: u32 = 900;
 
-/// The access of the probes to a private cluster. They share one token, because the proxy learns of a new header secret
+/// The access of the probes to private URLs. They share one token, because the proxy learns of a new header secret
 /// only after a moment.
 pub(super) struct Visitor<'a> {
     target: &'a Target,
@@ -27,12 +28,12 @@ impl<'a> Visitor<'a> {
         Self { target, access: None }
     }
 
-    /// Returns `None` for a public cluster.
-    async fn token(&mut self) -> Result<Option<&str>> {
+    /// Returns `None` for a public URL of a public cluster.
+    async fn token(&mut self, has_private_url: bool) -> Result<Option<&str>> {
         if self.access.is_none() {
             let backend = &self.target.backend;
             let cluster = backend.get(&self.target.cluster).await?;
-            if cluster.is_private() {
+            if cluster.is_private() || has_private_url {
                 let token = operations::visit_token(backend, &cluster, LOCAL_SECRET_LIFETIME_SECS).await?;
                 self.access = Some(token);
             }
@@ -54,12 +55,13 @@ impl<'a> Visitor<'a> {
 pub(super) struct Probe {
     http: reqwest::Client,
     url: Url,
+    has_private_url: bool,
 }
 
 impl Probe {
     /// Trusts the public CAs, those of this host, and that of the gateway's login.
-    pub(super) fn new(backend: &Backend, url: &str, path: Option<&str>) -> Result<Self> {
-        let url = deploy::probe_url(url, path)?;
+    pub(super) fn new(backend: &Backend, url: &str, rollout: &Rollout) -> Result<Self> {
+        let url = deploy::probe_url(url, rollout.health_path.as_deref())?;
         let mut trusted = if url.scheme() == "https" { roots::public() } else { rustls::RootCertStore::empty() };
         if let Backend::Gateway(session) = backend
             && let Some(pem) = &session.login.certificate_authority
@@ -73,12 +75,14 @@ impl Probe {
             let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
             builder = builder.resolve_to_addrs(host, &loopback.map(|ip| SocketAddr::new(ip, 0)));
         }
-        Ok(Self { http: builder.build()?, url })
+        Ok(Self { http: builder.build()?, url, has_private_url: rollout.has_private_url })
     }
 
     pub(super) async fn check(&self, visitor: &mut Visitor<'_>) -> Result<()> {
         let mut request = self.http.get(self.url.clone());
-        let token = Box::pin(visitor.token()).await.with_context(|| format!("cannot get access to {}", self.url))?;
+        let token = Box::pin(visitor.token(self.has_private_url))
+            .await
+            .with_context(|| format!("cannot get access to {}", self.url))?;
         if let Some(token) = token {
             request = request.header(SECRET_HEADER, token);
         }

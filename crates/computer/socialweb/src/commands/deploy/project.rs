@@ -30,6 +30,13 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
     cluster_settings.origin = Some(super::origin::find(file, options)?);
     // A mistake should not cost a build, and an image that is deployed needs no upload.
     let preview = target.deploy_project(paths, &translation.project, &cluster_settings, true).await?;
+    if let Some(name) = preview.removed.iter().find(|name| translation.inactive.contains(name)) {
+        bail!(
+            "this run would delete {name}, because its profile is not active; list the profile in COMPOSE_PROFILES, or run \
+             `app delete {name} --cluster {}` first",
+            target.cluster
+        );
+    }
     images::resolve(paths, &target.backend, &mut translation, &preview, options.dry_run).await?;
     warn(&translation.warnings);
     let project = &translation.project;
@@ -78,6 +85,7 @@ fn reject_container_flags(options: &DeployOptions) -> Result<()> {
         ("--replicas", options.replicas.is_some()),
         ("--url", options.url),
         ("--no-url", options.no_url),
+        ("--url-access", options.url_access.is_some()),
         (
             "--unset of a variable or a mount",
             options.unset.iter().any(|item| !item.contains('.') || item.starts_with('/')),

@@ -94,6 +94,16 @@ impl Source {
         }
     }
 
+    /// Returns the name that an image to upload has on this host. Call this before [`Self::build`].
+    pub(super) fn own_name(&self, selected: Option<Architecture>) -> Option<String> {
+        match self {
+            Self::Registry(_) => None,
+            Self::Engine(_, image) => Some(image.clone()).filter(|image| !engine::is_id(image)),
+            Self::Archive(path) => name_in_archive(path, selected).or_else(|| self.default_name()),
+            Self::Directory(_) => self.default_name(),
+        }
+    }
+
     /// Reads the declarations of an image on this host. A gateway reads those of the images in its registry.
     pub(super) fn image_defaults(&self, selected: Option<Architecture>) -> Result<Option<ImageDefaults>> {
         let document: ImageDocument = match self {
@@ -153,6 +163,13 @@ impl Source {
             }
         }
     }
+}
+
+fn name_in_archive(path: &Path, selected: Option<Architecture>) -> Option<String> {
+    let options = ImageOptions::default();
+    let archive = Archive::open_any(File::open(path).ok()?, &options, tempfile::tempfile).ok()?;
+    let image = registry::select_images(&archive, selected, &options).ok()?.into_iter().next()?;
+    image.names.into_iter().find(|name| engine::is_image_name(name))
 }
 
 /// Reads the configuration of the first image in an archive.

@@ -139,7 +139,7 @@ impl Wait<'_> {
                 Some(url) if has_ready_pods && !self.flags.skip_url_check => {
                     progress.update("waiting until the URL answers");
                     let first_request = *first_request.get_or_insert_with(Instant::now);
-                    let probe = Probe::new(&self.target.backend, url, rollout.health_path.as_deref())?;
+                    let probe = Probe::new(&self.target.backend, url, &rollout)?;
                     match probe.check(visitor).await {
                         Ok(()) => return Ok((Outcome::Serving, rollout)),
                         Err(_) if rollout.lacks_certificate => return Ok((Outcome::Failed, rollout)),

@@ -12,6 +12,8 @@ export interface DeployInput {
   name?: string;
   port?: number;
   hasUrl?: boolean;
+  /** That of this app in a public cluster. */
+  urlAccess?: AccessMode;
   /** That of the whole cluster. */
   access?: AccessMode;
   replicas?: number;
@@ -73,6 +75,8 @@ export interface App extends AppId {
   project?: string;
   /** Whether only the other apps of its cluster reach it. */
   internal?: boolean;
+  /** Whether its URL is private even in a public cluster. */
+  hasPrivateUrl?: boolean;
   /** Whether it is a one-time service, which has no replicas. */
   runsOnce?: boolean;
 }
@@ -122,6 +126,7 @@ export interface Deployed {
   objects: JsonObject[];
   /** Whether the app already ran with these settings, and has no new release. */
   unchanged?: boolean;
+  hasPrivateUrl?: boolean;
   warnings: string[];
 }
 

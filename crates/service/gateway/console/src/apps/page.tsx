@@ -41,7 +41,7 @@ export function createAppPage(lifetime: AbortSignal, account: Account, id: AppId
     const form = { deleteVolumes: false };
     openDialog({
       title: `Delete ${id.name} in ${id.cluster}?`,
-      description: "The app stops, and its secrets are deleted. Its cluster is kept.",
+      description: "The app stops. Its secrets are deleted, unless it leaves volumes. Its cluster is kept.",
       fields: () =>
         Object.keys(volumes).length > 0 && (
           <Checkbox state={form} name="deleteVolumes">

@@ -139,6 +139,14 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
               Without a URL, only the cluster's other apps reach it, by its name.
             </p>
           </div>
+          <div class="field">
+            <label for="deploy-urlAccess">Visitors of this app</label>
+            <select {...control("urlAccess")}>
+              <option value="">{isUpdate ? "Keep the present setting" : "Only members, if it joins another app"}</option>
+              <option value="private">Only members, share links and header secrets</option>
+              <option value="public">All visitors of its cluster</option>
+            </select>
+          </div>
           <AccessField id="deploy-access" form={form} defaultLabel={defaultAccessLabel()} />
           {isPublicRefused() && (
             <Notice tone="warning">A deployment cannot make this cluster public. Use its Access tab when the release works.</Notice>

@@ -38,6 +38,7 @@ export function rememberWarnings({ cluster, name, warnings }: AppId & { warnings
 export function reportRun(deployed: Deployed): void {
   rememberWarnings(deployed);
   if (deployed.unchanged) toast(`${deployed.name} is unchanged, so it was not restarted.`);
+  if (deployed.hasPrivateUrl) toast(`The URL of ${deployed.name} admits only members, share links and header secrets.`);
 }
 
 /** Follows the rollout of an app's newest release. The server judges it, and returns to an earlier one if it fails. */

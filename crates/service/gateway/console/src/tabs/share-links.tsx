@@ -23,7 +23,7 @@ import { Snippet } from "../ui/export";
 import { Table } from "../ui/table";
 import type { TabContext } from "./tab";
 
-const MEMBERS_INTERVAL_MS = 60_000;
+const LIST_INTERVAL_MS = 60_000;
 const MAX_NAME_CHARS = 63;
 const DAY_SECONDS = 86_400;
 const TTL_SECONDS = {
@@ -54,7 +54,8 @@ function CredentialFields({ form, expiries }: { form: CredentialForm; expiries: 
 }
 
 export function createShareLinksCard({ lifetime, name, cluster }: TabContext, settings: Poller<ClusterAccess>): View {
-  const team = new Poller(lifetime, members.list, MEMBERS_INTERVAL_MS);
+  const team = new Poller(lifetime, members.list, LIST_INTERVAL_MS);
+  const appList = new Poller(lifetime, (signal) => apps.listIn(name, signal), LIST_INTERVAL_MS);
   let created: { id: string; label: string; text: string } | undefined;
 
   function create(kind: CredentialKind, form: CredentialForm) {
@@ -132,7 +133,8 @@ export function createShareLinksCard({ lifetime, name, cluster }: TabContext, se
   }
 
   return () => {
-    const isPrivate = settings.value?.access === "private";
+    const hasPrivateUrl = appList.value?.apps.some((app) => app.hasPrivateUrl) ?? false;
+    const isPrivate = settings.value?.access === "private" || hasPrivateUrl;
     const credentials = settings.value?.credentials ?? [];
     if (!isPrivate && credentials.length === 0 && !created) return null;
     const permission = needsRole("admin", name);

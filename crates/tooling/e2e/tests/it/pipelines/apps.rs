@@ -56,14 +56,14 @@ fn a_preview_updates_only_a_fork_that_deploy_has_created() -> Result<()> {
 }
 
 #[test]
-fn an_image_gives_its_port_and_warns_about_its_volume() -> Result<()> {
+fn an_image_gives_its_port_and_its_volume() -> Result<()> {
     let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
     let cli = &fixture.cli;
     archive_with_config(cli.home(), &json!({"ExposedPorts": {"3000/tcp": {}}, "Volumes": {"/srv/data": {}}}))?;
     cli.output("registry push web.tar web:1")?;
     for image in ["web.tar", "web:1 --from registry"] {
         let run = cli.run(&format!("deploy {image} --dry-run --domain https://Bücher.example.org/"))?;
-        ensure!(run.errors.contains("pass --volume /srv/data to keep it"), "{run:?}");
+        ensure!(run.output.contains("kind: PersistentVolumeClaim") && run.output.contains("/srv/data"), "{run:?}");
         ensure!(
             run.output.contains("containerPort: 3000") && run.output.contains("xn--bcher-kva.example.org"),
             "{run:?}"

@@ -39,7 +39,14 @@ pub(super) async fn create_credential(
     new: &NewCredential,
 ) -> Result<CreatedCredential> {
     match backend {
-        Backend::Local(root) => Ok(deploy::access::create_credential(root, cluster, new).await?),
+        Backend::Local(root) => {
+            let mut new = new.clone();
+            if !cluster.is_private() && cluster.is_running() {
+                let client = backend.open_local(cluster.metadata.name.as_deref().unwrap_or_default(), cluster).await?;
+                new.has_private_routes = deploy::has_private_routes(&client).await?;
+            }
+            Ok(deploy::access::create_credential(root, cluster, &new).await?)
+        }
         Backend::Gateway(session) => procedure(session, "createAccessCredential", cluster, json!(new)).await,
     }
 }

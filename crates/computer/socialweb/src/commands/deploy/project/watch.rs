@@ -173,7 +173,7 @@ impl Watch<'_> {
             ensure!(!rollout.lacks_certificate, "{}", rollout.message);
             return Ok(());
         }
-        let probe = Probe::new(&self.target.backend, url, rollout.health_path.as_deref())?;
+        let probe = Probe::new(&self.target.backend, url, &rollout)?;
         let started = Instant::now();
         while let Err(error) = probe.check(visitor).await {
             ensure!(!rollout.lacks_certificate, "{}", rollout.message);

@@ -1,0 +1,132 @@
+//! Refuses a run whose name is only inferred, if that name would select the wrong app.
+//!
+//! The images `shop/web` and `blog/web` both suggest the name `web`. The second would replace the first, and get its volumes
+//! and its secrets.
+
+use super::Update;
+use crate::objects::{Kind, annotation, find_container, managed_selector};
+use crate::{Error, Settings, elements, list_path, text};
+use controller_runtime::Client;
+use oci::{DEFAULT_REGISTRY, Reference};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The annotation of a Pod template with the [`repository`] that its image had before it was uploaded.
+pub(crate) const SOURCE_ANNOTATION: &str = "socialweb.computer/image-source";
+const MAX_NAMED_APPS: usize = 8;
+
+/// Returns the name of an image without its version. A local image is the same with and without the prefix that Docker or
+/// Podman gives it.
+pub(crate) fn repository(image: &str) -> String {
+    let Ok(Reference { registry, repository, .. }) = Reference::parse(image, DEFAULT_REGISTRY) else {
+        return image.to_owned();
+    };
+    match registry.as_str() {
+        DEFAULT_REGISTRY => repository.strip_prefix("library/").unwrap_or(&repository).to_owned(),
+        "localhost" => repository,
+        _ => format!("{registry}/{repository}"),
+    }
+}
+
+/// The repositories that identify the image of an app.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Lineage {
+    /// The one from which nodes get the image. That of an upload is named after the app.
+    repository: String,
+    /// The one that an uploaded image had on its host. Earlier releases have not recorded it.
+    source: Option<String>,
+}
+
+impl Lineage {
+    pub(crate) fn of_template(template: &Value) -> Self {
+        let image = text(&find_container(&template["spec"]["containers"])["image"]);
+        let source = Some(annotation(template, SOURCE_ANNOTATION)).filter(|source| !source.is_empty());
+        Self { repository: repository(image), source: source.map(str::to_owned) }
+    }
+
+    fn of_settings(settings: &Settings) -> Self {
+        Self { repository: repository(&settings.image), source: settings.image_source.as_deref().map(repository) }
+    }
+
+    fn name(&self) -> &str {
+        self.source.as_deref().unwrap_or(&self.repository)
+    }
+
+    fn continues(&self, earlier: &Self) -> bool {
+        let are_both_uploads = self.source.is_some() && earlier.source.is_some();
+        self.name() == earlier.name() || (!are_both_uploads && self.repository == earlier.repository)
+    }
+}
+
+/// Returns a warning if the run adds an app with a stated name to a preview.
+pub(crate) async fn check(client: &Client, update: &Update<'_>, is_preview: bool) -> Result<Option<String>, Error> {
+    let settings = update.settings;
+    let name = &settings.name;
+    let is_new = update.history().is_none();
+    let earlier = if is_new {
+        update.remains.lineage.clone()
+    } else {
+        Some(Lineage::of_template(&update.before(Kind::Deployment)["spec"]["template"]))
+    };
+    let lineage = Lineage::of_settings(settings);
+    // The user has chosen the source of a preview, and that keeps its own app.
+    if let Some(earlier) = earlier
+        && settings.is_name_inferred
+        && !is_preview
+        && !settings.image.is_empty()
+        && !lineage.continues(&earlier)
+    {
+        let state = if is_new { "deleted app" } else { "app" };
+        return Err(Error::Conflict(format!(
+            "the {state} {name} has its image from {:.256}, not from {}. If this is a different app, pass --name with a \
+             new name. To give this image the volumes and secrets of {name}, pass --name {name}",
+            earlier.name(),
+            lineage.name()
+        )));
+    }
+    if !is_preview || !is_new || settings.service.is_some() {
+        return Ok(None);
+    }
+    let list: Value = client.get_json(&list_path("/apis/apps/v1", "deployments", &managed_selector())).await?;
+    let apps = elements(&list["items"]).iter().map(|deployment| text(&deployment["metadata"]["name"]));
+    let flags: Vec<String> = apps.take(MAX_NAMED_APPS).map(|app| format!("--name {app}")).collect();
+    if flags.is_empty() {
+        return Ok(None);
+    }
+    let problem = format!("the source of this preview has no app {name}");
+    let advice = format!("to update one of its apps, pass {}", flags.join(" or "));
+    if settings.is_name_inferred {
+        return Err(Error::Conflict(format!("{problem}; {advice}. To add an empty app, pass --name {name}")));
+    }
+    Ok(Some(format!("{problem}, so it starts without that cluster's volumes and secrets; {advice}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `SOURCE>IMAGE` is an upload.
+    fn lineage(description: &str) -> Lineage {
+        let image = description.rsplit('>').next().unwrap().to_owned();
+        let image_source = description.split_once('>').map(|(source, _)| source.to_owned());
+        Lineage::of_settings(&Settings { image, image_source, ..Settings::default() })
+    }
+
+    #[test]
+    fn an_image_continues_only_its_own_repository() {
+        for (earlier, later, expected) in [
+            ("nginx:1", "docker.io/library/nginx:2", true),
+            ("localhost/shop/web:1", "localhost/blog/web:1", false),
+            ("shop.test/web:1", "blog.test/web:1", false),
+            ("ghcr.io/shop/web:1", "web>gateway.test/web:1", false),
+            ("ghcr.io/shop/web:1", "ghcr.io/shop/web:2>gateway.test/web:1", true),
+            ("shop/web:1>gateway.test/web:1", "blog/web:1>gateway.test/web:2", false),
+            ("shop/web:1>localhost/web:1", "localhost/shop/web:2>localhost/web:2", true),
+            ("shop/web:1>gateway.test/web:1", "gateway.test/web:1", true),
+            ("gateway.test/web:1", "shop/web:1>gateway.test/web:2", true),
+        ] {
+            assert_eq!(lineage(later).continues(&lineage(earlier)), expected, "{earlier} {later}");
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Moves the words of an app's commands that may hold a password into its Secret, because viewers can read a Pod template.
+//!
+//! Each such word becomes a variable, to which the command refers. Its key is that of a configuration file, so it belongs to
+//! the release, as the rest of the command does.
+
+use super::{CONTAINER, annotation, edit_list, escape, set_annotation, upsert};
+use crate::command::RELEASE_COMMAND_ANNOTATION;
+use crate::secrets::{Values, shared_name};
+use crate::{Error, Settings, elements, text};
+use data_encoding::BASE64;
+use node_api::apps::ARGUMENT_VARIABLE_PREFIX;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Starts with [`CONFIG_KEY_PREFIX`](crate::secrets::CONFIG_KEY_PREFIX). The key of a file has no underscore.
+pub(crate) const ARGUMENT_KEY_PREFIX: &str = ".config-_";
+/// A shorter value of a secret, such as `1` or `true`, is a part of many words by chance.
+const MIN_SECRET_BYTES: usize = 6;
+const MAX_HIDDEN_WORDS: usize = 64;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Field {
+    Command,
+    Args,
+    Check,
+    Release,
+}
+
+impl Field {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Command => "COMMAND",
+            Self::Args => "ARGS",
+            Self::Check => "CHECK",
+            Self::Release => "RELEASE",
+        }
+    }
+
+    /// Returns the text that the program gets, or `None` if the user's word refers to variables.
+    fn literal(self, word: &str) -> Option<String> {
+        if matches!(self, Self::Check | Self::Release) {
+            return Some(word.to_owned());
+        }
+        let literal = word.replace("$$", "$");
+        (escape(&literal) == word).then_some(literal)
+    }
+}
+
+struct Hider<'a> {
+    marked_words: Option<&'a BTreeSet<String>>,
+    secret_values: Vec<String>,
+    /// The word of each variable, or `None` if the Secret has it from an earlier run.
+    variables: BTreeMap<String, Option<String>>,
+}
+
+impl Hider<'_> {
+    fn is_secret(&self, word: &str) -> bool {
+        self.marked_words.is_some_and(|words| words.contains(word))
+            || self.secret_values.iter().any(|value| word.contains(value.as_str()))
+    }
+
+    fn hide(&mut self, field: Field, command: &mut Value) {
+        let Some(words) = command.as_array_mut() else { return };
+        // A shell reads the variable itself, so this check needs nothing of its node.
+        let is_script = field == Field::Check && words.len() == 3 && words[0] == "/bin/sh" && words[1] == "-c";
+        let first_index = if is_script { 2 } else { 0 };
+        for (index, word) in words.iter_mut().enumerate().skip(first_index) {
+            let variable = format!("{ARGUMENT_VARIABLE_PREFIX}{}_{index}", field.name());
+            let reference = if is_script { format!("eval \"${variable}\"") } else { format!("$({variable})") };
+            if *word == reference.as_str() {
+                self.variables.insert(variable, None);
+            } else if let Some(literal) = field.literal(text(word)).filter(|literal| self.is_secret(literal)) {
+                self.variables.insert(variable, Some(literal));
+                *word = reference.into();
+            }
+        }
+    }
+}
+
+/// Edits a Pod template and the `values` of its Secret.
+pub(super) fn hide(template: &mut Value, values: &mut Values, settings: &Settings) -> Result<(), Error> {
+    let decode = |value: &Value| String::from_utf8(BASE64.decode(text(value).as_bytes()).ok()?).ok();
+    let variables = values.iter().filter(|(key, _)| !key.starts_with('.')).filter_map(|(_, value)| decode(value));
+    let mut hider = Hider {
+        marked_words: settings.service.as_ref().map(|service| &service.secret_words),
+        secret_values: variables.filter(|value| value.len() >= MIN_SECRET_BYTES).collect(),
+        variables: BTreeMap::new(),
+    };
+    if let Ok(mut command) = serde_json::from_str::<Value>(annotation(template, RELEASE_COMMAND_ANNOTATION)) {
+        hider.hide(Field::Release, &mut command);
+        set_annotation(template, RELEASE_COMMAND_ANNOTATION, &command.to_string());
+    }
+    let containers = elements(&template["spec"]["containers"]);
+    let Some(index) = containers.iter().position(|container| container["name"] == CONTAINER) else { return Ok(()) };
+    let container = &mut template["spec"]["containers"][index];
+    for (field, pointer) in
+        [(Field::Command, "/command"), (Field::Args, "/args"), (Field::Check, "/readinessProbe/exec/command")]
+    {
+        if let Some(command) = container.pointer_mut(pointer) {
+            hider.hide(field, command);
+        }
+    }
+    if hider.variables.len() > MAX_HIDDEN_WORDS {
+        return Err(Error::Invalid(format!(
+            "at most {MAX_HIDDEN_WORDS} words of its commands can have the value of a variable; pass the values in variables"
+        )));
+    }
+    store(container, values, &hider.variables, &settings.name);
+    Ok(())
+}
+
+/// Gives a container and its Secret exactly these `variables` with arguments.
+fn store(container: &mut Value, values: &mut Values, variables: &BTreeMap<String, Option<String>>, app: &str) {
+    let is_obsolete = |name: &str| name.starts_with(ARGUMENT_VARIABLE_PREFIX) && !variables.contains_key(name);
+    values.retain(|key, _| !key.strip_prefix(ARGUMENT_KEY_PREFIX).is_some_and(is_obsolete));
+    edit_list(container, "env", |list| {
+        list.retain(|variable| !is_obsolete(text(&variable["name"])));
+        for (name, word) in variables {
+            let Some(word) = word else { continue };
+            let key = format!("{ARGUMENT_KEY_PREFIX}{name}");
+            let source = json!({"secretKeyRef": {"name": shared_name(app), "key": key, "optional": true}});
+            upsert(list, "name", json!({"name": name, "valueFrom": source}));
+            values.insert(key, BASE64.encode(word.as_bytes()).into());
+        }
+    });
+}
