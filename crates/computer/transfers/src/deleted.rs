@@ -79,16 +79,23 @@ impl KeptClusters {
         blocking(move || directories.list(owner.as_deref())).await
     }
 
-    /// Lists the selected clusters, newest first. An account also has those of its nested workspaces.
+    /// Lists the selected clusters, newest first. Without a name, an account also has those of its nested workspaces.
     pub(crate) async fn list(&self, selection: Selection<'_>) -> Result<Vec<KeptCluster>, ApiError> {
         let directories = self.directories_of(selection.workspace.map(owner_of)).await?;
         let mut kept = blocking(move || read_records(directories)).await?;
         kept.retain(|KeptCluster { files, record, .. }| {
-            selection.workspace.is_none_or(|workspace| workspace == files.owner || workspace == record.workspace)
+            let is_owner = |workspace| selection.name.is_none() && workspace == files.owner;
+            selection.workspace.is_none_or(|workspace| workspace == record.workspace || is_owner(workspace))
                 && selection.name.is_none_or(|name| name == record.name)
         });
         kept.sort_by_key(|cluster| Reverse(cluster.record.deleted_at));
         Ok(kept)
+    }
+
+    /// Finds a cluster with this name and ID, also in a nested workspace of an account.
+    pub(crate) async fn find(&self, workspace: &str, name: &str, id: &str) -> Result<Option<KeptCluster>, ApiError> {
+        let kept = self.list(Selection { workspace: Some(workspace), name: None }).await?;
+        Ok(kept.into_iter().find(|cluster| cluster.files.id == id && cluster.record.name == name))
     }
 
     /// The directory outlasts the key, so the sweep completes an interrupted purge.
@@ -234,7 +241,7 @@ impl Transfers {
         Ok(self.kept.list(selection).await?.into_iter().map(describe).collect())
     }
 
-    /// Erases the deleted clusters with this name, or only the one with this ID. Returns their IDs.
+    /// Erases the deleted cluster with this name, and lists its ID. If there are several, `id` must choose one.
     pub(crate) async fn purge_deleted(
         &self,
         workspace: &str,
@@ -242,15 +249,23 @@ impl Transfers {
         id: Option<&str>,
     ) -> Result<Vec<String>, ApiError> {
         self.inventory.require_mounted().await.map_err(|error| api_error(error.into()))?;
+        let selected = match id {
+            Some(id) => Vec::from_iter(self.kept.find(workspace, name, id).await?),
+            None => self.kept.list(Selection { workspace: Some(workspace), name: Some(name) }).await?,
+        };
+        if selected.len() > 1 {
+            let message = format!(
+                "the server keeps {} deleted clusters named {name:?}; list them with `cluster backups {name}`, and choose \
+                 one with --backup",
+                selected.len()
+            );
+            return Err(ApiError::new(409, "Conflict", message));
+        }
         let mut purged = Vec::new();
-        for KeptCluster { files, .. } in
-            self.kept.list(Selection { workspace: Some(workspace), name: Some(name) }).await?
-        {
-            if id.is_none_or(|id| id == files.id) {
-                self.kept.purge(&files).await?;
-                tracing::info!(id = files.id, "purged a deleted cluster on request");
-                purged.push(files.id);
-            }
+        for KeptCluster { files, .. } in selected {
+            self.kept.purge(&files).await?;
+            tracing::info!(id = files.id, "purged a deleted cluster on request");
+            purged.push(files.id);
         }
         Ok(purged)
     }

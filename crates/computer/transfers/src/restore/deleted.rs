@@ -35,7 +35,12 @@ impl Transfers {
     ) -> Result<Vec<ClusterBackup>, ApiError> {
         let mut listed = self.list_deleted(selection).await?;
         if listed.is_empty() || self.repository.is_some() {
-            listed.extend(self.scheduled_backups(requester, selection).await?);
+            match self.scheduled_backups(requester, selection).await {
+                Ok(backups) => listed.extend(backups),
+                Err(error) if listed.is_empty() || selection.name.is_none() => return Err(error),
+                // The deleted cluster is on this host, and expires also while the repository is unreachable.
+                Err(error) => tracing::warn!(%error, "cannot list the backups of a deleted cluster"),
+            }
         }
         listed.sort_by_key(|backup| Reverse(backup.created_at));
         if selection.name.is_none() {
@@ -58,7 +63,7 @@ impl Transfers {
             id = ClusterBackup::default_source(listed).map(|backup| backup.id);
         }
         let Some(id) = id.filter(|id| id.starts_with(ID_PREFIX)) else { return Ok(None) };
-        let found = self.kept.list(selection).await?.into_iter().find(|cluster| cluster.files.id == id);
+        let found = self.kept.find(workspace, &request.source, &id).await?;
         let message = "the server no longer keeps this deleted cluster; list the backups, and choose one of them";
         found.map(Some).ok_or_else(|| ApiError::new(404, "NotFound", message))
     }
@@ -72,8 +77,11 @@ impl Transfers {
         let destination = restore.destination();
         if let Some(existing) = self.find_cluster(&destination.workspace, &destination.name).await? {
             let remedy = match existing.metadata.deletion_timestamp {
-                Some(_) => "wait until its deletion has finished",
-                None => "restore the deleted one under a new name, or delete the present one first",
+                Some(_) => "wait until its deletion has finished".to_owned(),
+                None => format!(
+                    "restore the deleted one under a new name, or delete the present one first and pass --backup {}",
+                    kept.files.id
+                ),
             };
             let message = format!("cluster {:?} already exists; {remedy}", destination.name);
             return Err(ApiError::new(409, "AlreadyExists", message));

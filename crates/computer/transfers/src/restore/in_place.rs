@@ -33,7 +33,7 @@ impl Transfers {
         }
         if let Some(kept) = self.find_deleted(*requester, workspace, request).await? {
             let cluster = self.restore_deleted(kept, restore, true).await?;
-            self.save_restored_state(cluster.status.logical_cluster.as_deref().unwrap_or_default()).await;
+            self.save_restored_state(cluster.status.logical_cluster.as_deref().unwrap_or_default(), false).await;
             return Ok(RestoredCluster { cluster, undo_backup: None });
         }
         let repository = self.require_repository()?.clone();

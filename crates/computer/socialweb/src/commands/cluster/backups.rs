@@ -208,7 +208,12 @@ pub(crate) async fn restore_from_backup(
             let newest = newest.with_context(missing)?;
             if options.at.is_some() || newest.continuous_since.is_some() {
                 as_of = format!(" of {:.0}", newest.created_at);
-            } else if newest.kept_until.is_none() {
+            } else if newest.kept_until.is_some() {
+                eprintln!(
+                    "note: using the cluster that was deleted at {:.0}; --backup selects another",
+                    newest.created_at
+                );
+            } else {
                 eprintln!("note: using the backup of {:.0}; --backup or --at selects another", newest.created_at);
             }
             newest.id

@@ -140,6 +140,20 @@ fn an_account_is_charged_for_a_deleted_cluster_until_it_is_purged() -> Result<()
 }
 
 #[test]
+fn a_purge_does_not_choose_between_two_deleted_clusters_with_one_name() -> Result<()> {
+    let env = TestEnv::simulated(&[])?;
+    for _ in 0..2 {
+        create(&env, "shop", &[], "16Mi")?;
+        env.run(&["cluster", "delete", "shop"])?;
+    }
+    expect_error(env.run(&["cluster", "purge", "shop"]), "keeps 2 deleted clusters")?;
+    let listed = run_json(&env, &["cluster", "backups", "shop"])?;
+    env.run(&["cluster", "purge", "shop", "--backup", &string(&listed[0]["id"])?])?;
+    assert_eq!(run_json(&env, &["cluster", "backups", "shop"])?[0]["id"], listed[1]["id"]);
+    env.teardown()
+}
+
+#[test]
 fn only_seven_days_of_uptime_purge_a_cluster_and_a_crash_leaves_nothing_over() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
     create(&env, "temporary", &["--expires-after=1h"], "16Mi")?;
