@@ -4,7 +4,7 @@
 use crate::components::Core;
 use async_trait::async_trait;
 use gateway::{Account, ErrorKind, Registries};
-use image_registry::workloads::own_image_name;
+use image_registry::workloads::{own_image_name, pinned_name};
 use image_registry::{Reference, Registry};
 use replicas::Shard;
 use runtime::{BoxError, TaskSet};
@@ -36,7 +36,8 @@ impl AccountRegistries {
         let clusters = self.objects.account_clusters(registry.account()).await?;
         let scope = Scope::Account { id: registry.account(), clusters: &clusters };
         let hosts = self.hosts.clone();
-        let without_host = Arc::new(move |name: &str| Vec::from_iter(own_image_name(name, &hosts)));
+        let without_host =
+            Arc::new(move |name: &str| Vec::from_iter(own_image_name(name, &hosts).or_else(|| pinned_name(name))));
         let users = needed_images::find(&*self.store, &self.deleted, scope, without_host).await?;
         Ok(users.into_iter().filter_map(|(image, user)| Reference::parse(&image, user)).collect())
     }
@@ -45,6 +46,10 @@ impl AccountRegistries {
         registry.with_index(|registry| registry.clean(jiff::Timestamp::now())).await?;
         if registry.with_index(Registry::has_expiring_images).await? {
             let _pause = self.transfers.pause_backups().await;
+            // A restore returns its images before the objects that name them.
+            if self.transfers.is_restoring().await? {
+                return Ok(());
+            }
             let in_use = self.references(registry).await?;
             let removed = registry.with_index(move |registry| registry.apply_retention(&in_use)).await?.len();
             if removed > 0 {

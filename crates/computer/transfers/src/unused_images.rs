@@ -32,6 +32,11 @@ impl Transfers {
         Some(self.backups.as_ref()?.pause().await)
     }
 
+    /// Whether any cluster is being restored or copied.
+    pub async fn is_restoring(&self) -> Result<bool, BoxError> {
+        Ok(!self.registry.staged_clusters().await?.is_empty() || !self.registry.in_place_restores().await?.is_empty())
+    }
+
     /// Starts the periodic removal. Only the leader calls this.
     pub fn start_image_cleanup(&self, tasks: &mut TaskSet) {
         let transfers = self.clone();
@@ -65,7 +70,7 @@ impl Transfers {
         }
         let _pause = self.pause_backups().await;
         // A restore returns its images before the objects that name them.
-        if !self.registry.staged_clusters().await?.is_empty() || !self.registry.in_place_restores().await?.is_empty() {
+        if self.is_restoring().await? {
             return Ok(());
         }
         let listed: Vec<Listed> = snapshot.candidates.iter().map(|candidate| candidate.listed.clone()).collect();

@@ -33,6 +33,12 @@ pub fn all_image_names(object: &Value) -> Vec<String> {
     images
 }
 
+/// Returns `reference` without its host, if it has a digest. Its host can be an earlier one of the gateway.
+pub fn pinned_name(reference: &str) -> Option<String> {
+    let (_, name) = reference.split_once('/')?;
+    (name.contains('@') && name.len() <= MAX_NAME_BYTES).then(|| name.to_owned())
+}
+
 /// Returns `reference` without its host, if that is one of `hosts`.
 pub fn own_image_name(reference: &str, hosts: &[String]) -> Option<String> {
     let (host, name) = reference.trim().split_once('/')?;
