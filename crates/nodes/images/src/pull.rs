@@ -203,7 +203,9 @@ async fn add_name_if_cached(
     let name = name.to_string();
     let repo_digest = repo_digest.to_owned();
     with_cache(cache, move |cache| {
-        let Some(cached) = cache.find(&repo_digest, architecture).context(WRITE_CONTEXT)? else { return Ok(false) };
+        let Some(cached) = cache.find_reliable(&repo_digest, architecture).context(WRITE_CONTEXT)? else {
+            return Ok(false);
+        };
         cache.insert(name, cached.image.clone(), architecture, Vec::new()).map(|()| true)
     })
     .await

@@ -122,7 +122,10 @@ impl Puller {
 async fn is_cached(cache: &Cache, opened: &OpenImage<'_>) -> Result<bool, Error> {
     let repo_digest = opened.repo_digest.clone();
     let architecture = opened.architecture;
-    with_cache(cache, move |cache| Ok(cache.find(&repo_digest, architecture).context(WRITE_CONTEXT)?.is_some())).await
+    with_cache(cache, move |cache| {
+        Ok(cache.find_reliable(&repo_digest, architecture).context(WRITE_CONTEXT)?.is_some())
+    })
+    .await
 }
 
 fn open_blob(registry: &Registry, digest: &Digest) -> Result<File, Error> {

@@ -66,10 +66,22 @@ impl Cache {
         self.path(key, "erofs")
     }
 
-    /// Returns a pulled image unless part of it was evicted, or its configuration must be read again.
+    /// Like [`Self::find`], for a pull, which reads the configuration again if an earlier parser may have missed its user.
+    pub(crate) fn find_reliable(
+        &self,
+        repo_digest: &str,
+        architecture: Architecture,
+    ) -> io::Result<Option<PinnedImage>> {
+        if read_record(&self.record_path(repo_digest, architecture)).is_some_and(|record| !record.is_reliable()) {
+            return Ok(None);
+        }
+        self.find(repo_digest, architecture)
+    }
+
+    /// Returns a pulled image unless part of it was evicted.
     pub(crate) fn find(&self, repo_digest: &str, architecture: Architecture) -> io::Result<Option<PinnedImage>> {
         let path = self.record_path(repo_digest, architecture);
-        let Some(Record { image, .. }) = read_record(&path).filter(Record::is_reliable) else { return Ok(None) };
+        let Some(Record { image, .. }) = read_record(&path) else { return Ok(None) };
         let rootfs = self.rootfs_path(&image.rootfs);
         let pinned = PinnedImage::open(image, rootfs)?;
         // Pinning the record briefly marks it as recently used.
