@@ -19,10 +19,13 @@ impl Caller {
         if !self.requires_private_previews().await? {
             return Ok(requested);
         }
-        if requested == Some(AccessMode::Public)
-            && let Some(permissions) = self.permissions()
-        {
-            permissions.check_opening(Opening::Public)?;
+        if requested == Some(AccessMode::Public) {
+            if let Some(permissions) = self.permissions() {
+                permissions.check_opening(Opening::Public)?;
+            }
+            if let Some(member) = &self.member {
+                member.check_account(MemberRole::Admin)?;
+            }
         }
         Ok(requested.or(Some(AccessMode::Private)))
     }
