@@ -65,6 +65,8 @@ impl Destination {
         }
         if protections.suspends_cron_jobs {
             cluster.suspend_cron_jobs();
+        } else if self.options.suspend_cron_jobs == Some(false) {
+            cluster.resume_cron_jobs();
         }
         if let Some(time) = self.options.expires_at {
             cluster.set_expiry(time);

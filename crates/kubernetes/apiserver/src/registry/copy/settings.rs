@@ -23,23 +23,30 @@ impl NewCluster {
 
     /// Makes [`Self::stage`] set `spec.suspend` of each CronJob, and mark those that were not suspended.
     pub fn suspend_cron_jobs(&mut self) {
-        self.suspends_cron_jobs = true;
+        self.suspends_cron_jobs = Some(true);
+    }
+
+    /// Makes [`Self::stage`] resume the CronJobs that have this mark, because the source is a copy too.
+    pub fn resume_cron_jobs(&mut self) {
+        self.suspends_cron_jobs = Some(false);
     }
 
     pub(super) fn write_suspensions(&mut self) -> Result<(), ApiError> {
-        if !self.suspends_cron_jobs {
-            return Ok(());
-        }
+        let Some(suspends) = self.suspends_cron_jobs else { return Ok(()) };
         let resource = GroupResource { group: "batch".to_owned(), resource: "cronjobs".to_owned() };
         let Some(kind) = self.registry.definitions().resource(&resource) else { return Ok(()) };
         for (_, value) in self.content.objects.iter_mut().filter(|(path, _)| path.starts_with(CRON_JOBS_PREFIX)) {
             let Some(stored) = Stored::decode(value)?.object() else { continue };
             let mut cron_job = stored.parse()?;
-            if cron_job["spec"]["suspend"] == true {
+            let is_marked = cron_job["metadata"]["annotations"][SUSPENDED_CRON_JOB_ANNOTATION] == "true";
+            if suspends && cron_job["spec"]["suspend"] != true {
+                cron_job["metadata"]["annotations"][SUSPENDED_CRON_JOB_ANNOTATION] = "true".into();
+            } else if !suspends && is_marked {
+                meta::object_mut(&mut cron_job["metadata"], "annotations").remove(SUSPENDED_CRON_JOB_ANNOTATION);
+            } else {
                 continue;
             }
-            cron_job["metadata"]["annotations"][SUSPENDED_CRON_JOB_ANNOTATION] = "true".into();
-            meta::object_mut(&mut cron_job, "spec").insert("suspend".into(), true.into());
+            meta::object_mut(&mut cron_job, "spec").insert("suspend".into(), suspends.into());
             *value = kind.encode(&cron_job).bytes();
         }
         Ok(())

@@ -83,7 +83,7 @@ pub struct NewCluster {
     /// Whether the Cluster gets the [`COPY_ANNOTATION`].
     is_copy: bool,
     expires_at: Option<Timestamp>,
-    pub(super) suspends_cron_jobs: bool,
+    pub(super) suspends_cron_jobs: Option<bool>,
     has_staging_marker: bool,
 }
 
@@ -173,7 +173,7 @@ impl Registry {
             is_returning: false,
             is_copy: true,
             expires_at: None,
-            suspends_cron_jobs: false,
+            suspends_cron_jobs: None,
             has_staging_marker: false,
         })
     }
