@@ -203,6 +203,7 @@ pub(crate) fn to_manifest(mut object: Value, settings: &Settings) -> Value {
         // kubectl's record of the last apply contains the values too.
         remove(&mut object["metadata"], "annotations");
     }
+    arguments::require_values(&mut object);
     object
 }
 

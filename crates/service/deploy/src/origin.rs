@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The annotation of a Cluster with the identities of its directories, separated by commas.
 pub(crate) const ORIGINS_ANNOTATION: &str = "socialweb.computer/deployed-from";
+/// Starts the source of an image that was built from a Git repository. The hash of that follows.
+pub(crate) const CHECKOUT_PREFIX: &str = "checkout-";
 const MAX_RECORDED: usize = 8;
 const IDENTITY_BYTES: usize = 8;
 
@@ -30,6 +32,14 @@ impl Origin {
     pub fn new(repository: Option<&str>, directory: &str, is_explicit: bool) -> Self {
         let hash = |text: &str| crate::objects::short_hash(text, IDENTITY_BYTES);
         Self { repository: repository.map(hash), directory: hash(directory), is_explicit }
+    }
+
+    /// Returns the source of an image that is built from this directory, whose name is `name`.
+    pub fn image_source(&self, name: &str) -> String {
+        match &self.repository {
+            Some(hash) => format!("{CHECKOUT_PREFIX}{hash}/{name}"),
+            None => name.to_owned(),
+        }
     }
 
     /// A directory can get its remote after its first run, so either identity suffices.

@@ -53,7 +53,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     check_cluster_name(&cluster)?;
     let mut cluster_settings = cluster_settings(&options);
     if let Source::Directory(directory) = &source {
-        cluster_settings.origin = Some(origin::find(directory, &options)?);
+        let origin = origin::find(directory, &options)?;
+        settings.image_source = settings.image_source.map(|name| origin.image_source(&name));
+        cluster_settings.origin = Some(origin);
     }
     let source = if options.dry_run { source } else { source.build(options.architecture)? };
     settings.image_defaults = source.image_defaults(options.architecture)?;

@@ -4,7 +4,8 @@
 //! and its secrets.
 
 use super::Update;
-use crate::objects::{Kind, annotation, find_container, managed_selector};
+use crate::objects::{Kind, annotation, find_container, is_managed, managed_selector};
+use crate::origin::CHECKOUT_PREFIX;
 use crate::{Error, Settings, elements, list_path, text};
 use controller_runtime::Client;
 use oci::{DEFAULT_REGISTRY, Reference};
@@ -26,6 +27,16 @@ pub(crate) fn repository(image: &str) -> String {
         "localhost" => repository,
         _ => format!("{registry}/{repository}"),
     }
+}
+
+/// Returns the hash of the Git repository and the path from which an image was built.
+fn checkout_of(source: &str) -> Option<&str> {
+    Some(source.strip_prefix(CHECKOUT_PREFIX)?.split_once('/')?.0)
+}
+
+/// A directory can get its remote after its first run.
+fn without_checkout(source: &str) -> &str {
+    source.strip_prefix(CHECKOUT_PREFIX).and_then(|rest| rest.split_once('/')).map_or(source, |(_, name)| name)
 }
 
 /// The repositories that identify the image of an app.
@@ -55,7 +66,11 @@ impl Lineage {
 
     fn continues(&self, earlier: &Self) -> bool {
         let are_both_uploads = self.source.is_some() && earlier.source.is_some();
-        self.name() == earlier.name() || (!are_both_uploads && self.repository == earlier.repository)
+        if let (Some(own), Some(other)) = (checkout_of(self.name()), checkout_of(earlier.name())) {
+            return own == other;
+        }
+        without_checkout(self.name()) == without_checkout(earlier.name())
+            || (!are_both_uploads && self.repository == earlier.repository)
     }
 }
 
@@ -83,6 +98,14 @@ pub(crate) async fn check(client: &Client, update: &Update<'_>, is_preview: bool
              new name. To give this image the volumes and secrets of {name}, pass --name {name}",
             earlier.name(),
             lineage.name()
+        )));
+    }
+    // Without a lineage, nothing shows that these secrets are meant for this image.
+    let has_unclaimed_secrets = is_new && update.remains.lineage.is_none() && is_managed(update.before(Kind::Secret));
+    if has_unclaimed_secrets && settings.is_name_inferred && !is_preview && settings.service.is_none() {
+        return Err(Error::Conflict(format!(
+            "an earlier app {name} has left its secrets. If this is a different app, pass --name with a new name. To give \
+             this image those secrets, pass --name {name}"
         )));
     }
     if !is_preview || !is_new || settings.service.is_some() {
@@ -116,6 +139,9 @@ mod tests {
     #[test]
     fn an_image_continues_only_its_own_repository() {
         for (earlier, later, expected) in [
+            ("checkout-01/web>localhost/web:1", "checkout-02/web>localhost/web:2", false),
+            ("checkout-01/web>localhost/web:1", "checkout-01/web>localhost/web:2", true),
+            ("web>localhost/web:1", "checkout-01/web>localhost/web:2", true),
             ("nginx:1", "docker.io/library/nginx:2", true),
             ("localhost/shop/web:1", "localhost/blog/web:1", false),
             ("shop.test/web:1", "blog.test/web:1", false),

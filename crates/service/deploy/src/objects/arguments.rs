@@ -109,6 +109,20 @@ pub(super) fn hide(template: &mut Value, values: &mut Values, settings: &Setting
     Ok(())
 }
 
+/// Keeps the containers of a manifest from starting without the hidden words, which no manifest has. They would otherwise
+/// get the variable's name as a password.
+pub(super) fn require_values(object: &mut Value) {
+    let containers = object.pointer_mut("/spec/template/spec/containers").and_then(Value::as_array_mut);
+    let variables = containers.into_iter().flatten().filter_map(|container| container.get_mut("env")?.as_array_mut());
+    for variable in variables.flatten() {
+        if text(&variable["name"]).starts_with(ARGUMENT_VARIABLE_PREFIX)
+            && let Some(is_optional) = variable.pointer_mut("/valueFrom/secretKeyRef/optional")
+        {
+            *is_optional = false.into();
+        }
+    }
+}
+
 /// Gives a container and its Secret exactly these `variables` with arguments.
 fn store(container: &mut Value, values: &mut Values, variables: &BTreeMap<String, Option<String>>, app: &str) {
     let is_obsolete = |name: &str| name.starts_with(ARGUMENT_VARIABLE_PREFIX) && !variables.contains_key(name);
