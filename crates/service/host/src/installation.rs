@@ -42,13 +42,16 @@ pub(crate) struct Settings {
 
 /// The output of `service run --check`.
 #[derive(Deserialize)]
-struct CheckReport {
+pub(crate) struct CheckReport {
     #[serde(flatten)]
     build: BuildInfo,
     /// It is absent if the release cannot probe this host.
     confinement: Option<String>,
     #[serde(default, rename = "privateClusters")]
-    opens_private_clusters: bool,
+    pub(crate) opens_private_clusters: bool,
+    /// Whether it can open a cluster that blocks outbound connections.
+    #[serde(default, rename = "isolatedClusters")]
+    pub(crate) opens_isolated_clusters: bool,
 }
 
 impl Settings {
@@ -216,10 +219,9 @@ impl Installation {
         Ok(report.ok().and_then(|report| report.confinement))
     }
 
-    /// Asks a release whether it can open private clusters.
-    pub(crate) fn opens_private_clusters(&self, digest: Sha256) -> Result<bool> {
-        let report = self.record.settings.run_check(&self.layout, digest, &self.layout.config_file())?;
-        Ok(report.is_ok_and(|report| report.opens_private_clusters))
+    /// Asks a release which clusters it can open. Returns `None` if its check fails.
+    pub(crate) fn report(&self, digest: Sha256) -> Result<Option<CheckReport>> {
+        Ok(self.record.settings.run_check(&self.layout, digest, &self.layout.config_file())?.ok())
     }
 
     pub(crate) fn spec(&self) -> ServiceSpec {

@@ -134,9 +134,18 @@ fn check_and_switch(installation: &mut Installation, digest: Sha256, options: Op
             return Err(refuse(reason, "Take a backup, and repeat this command with --allow-format-change"));
         }
     }
-    // Such a release cannot revoke the kubeconfigs of a private cluster.
-    if id.kind() == ServerKind::Gateway && !installation.opens_private_clusters(digest)? {
-        return Err(refuse("it is too old, because it cannot open private clusters".to_owned(), "Use a newer release"));
+    // A release cannot revoke the kubeconfigs of a cluster that it cannot open.
+    if id.kind() == ServerKind::Gateway {
+        let Some(report) = installation.report(digest)?.filter(|report| report.opens_private_clusters) else {
+            let reason = "it is too old, because it cannot open private clusters";
+            return Err(refuse(reason.to_owned(), "Use a newer release"));
+        };
+        if !report.opens_isolated_clusters && !options.allow_format_change {
+            let reason = "it cannot open a cluster that blocks outbound connections, as each fork and preview does";
+            let fix = "Delete those clusters, or run `cluster update NAME --outbound allow` for each. Then repeat this \
+                       command with --allow-format-change";
+            return Err(refuse(reason.to_owned(), fix));
+        }
     }
     installation.manager.update(&installation.spec())?;
     switch(installation, release, options.timeout)

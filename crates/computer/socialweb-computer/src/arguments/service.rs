@@ -130,7 +130,7 @@ pub(crate) struct UpgradeOptions {
 pub(crate) struct SwitchFlags {
     #[command(flatten)]
     pub(crate) service: OptionalRole,
-    /// Accept an executable with another state format. Going back to an earlier format needs a backup
+    /// Accept an executable with another state format, or one that cannot open copies. An earlier format needs a backup
     #[arg(long, help_heading = "Executable")]
     pub(crate) allow_format_change: bool,
     #[command(flatten)]

@@ -123,8 +123,9 @@ fn print_build() -> Result<ExitCode> {
     let build = BuildInfo { version: env!("CARGO_PKG_VERSION").to_owned(), state_format: STATE_FORMAT };
     let mut report = serde_json::to_value(build)?;
     report["confinement"] = microvm::Confinement::probe().ok().map(microvm::Confinement::name).into();
-    // `service upgrade` and `service rollback` refuse a gateway without this field.
+    // `service upgrade` and `service rollback` refuse a gateway without these fields.
     report["privateClusters"] = true.into();
+    report["isolatedClusters"] = true.into();
     output::write_line(&report.to_string())?;
     Ok(ExitCode::SUCCESS)
 }

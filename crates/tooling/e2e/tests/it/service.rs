@@ -288,6 +288,9 @@ mod long {
         let check = format!(r#"case "$*" in *--check) echo '{report}'; exit;; esac"#);
         let newer = host.script("newer", &format!("{check}\nexec \"$PROGRAM\" \"$@\""))?;
         host.run(&newer.upgrade())?.expect_error("a rollback will need a backup")?;
+        let report = r#"{"version": "0.1.4", "stateFormat": 2, "privateClusters": true}"#;
+        let earlier = host.script("earlier", &format!("echo '{report}'"))?;
+        host.run(&earlier.upgrade())?.expect_error("cannot open a cluster that blocks outbound connections")?;
         ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused release restarted the server");
         let releases = host.path("/opt/socialweb-computer/gateway/releases");
         ensure!(fs::read_dir(releases)?.count() == 1, "a refused release was kept");

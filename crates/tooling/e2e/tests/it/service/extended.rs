@@ -61,7 +61,7 @@ fn an_upgrade_from_an_earlier_release_keeps_running_and_suspended_nodes() -> Res
     shop.switch_with_session(&next.upgrade(), &next.sha256)?;
     traffic.expect_no_errors()?;
     suspended.run_ok(&["exec", "deployment/site", "--", "true"])?;
-    shop.switch_with_session("service rollback", &shop.release)?;
+    shop.switch_with_session("service rollback --allow-format-change", &shop.release)?;
     traffic.expect_no_errors()?;
     traffic.finish()?;
     expect_same_container(&suspended, &suspended_container)?;
