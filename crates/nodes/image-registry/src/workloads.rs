@@ -45,3 +45,14 @@ pub fn own_image_name(reference: &str, hosts: &[String]) -> Option<String> {
     let is_own = hosts.iter().any(|own| own.eq_ignore_ascii_case(host));
     (is_own && name.len() <= MAX_NAME_BYTES).then(|| name.to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_digest_names_an_image_under_any_host() {
+        assert_eq!(pinned_name("earlier.test:8443/web@sha256:ab").as_deref(), Some("web@sha256:ab"));
+        assert_eq!(pinned_name("other.test/web:1"), None);
+    }
+}

@@ -165,7 +165,7 @@ pub(crate) enum ClusterCommand {
 pub(crate) struct ClusterPurgeOptions {
     /// The name of the deleted cluster. An existing cluster with this name is not affected
     pub(crate) name: String,
-    /// Erase only this one of `cluster backups NAME` [default: all deleted clusters with the name]
+    /// The ID in `cluster backups`, if several deleted clusters have this name
     #[arg(long, value_name = "ID")]
     pub(crate) backup: Option<String>,
     /// Erase a cluster of this account, given as a DID or handle

@@ -79,7 +79,13 @@ async fn a_copy_is_private_and_has_suspended_cron_jobs_from_its_first_moment() {
     let published = copy.stage().await.unwrap().publish().await.unwrap();
     assert_eq!(AccessMode::of_object(&published), AccessMode::Private);
     assert!(!opens_in_earlier_release(&harness, &published).await);
-    for (cluster, is_suspended) in [("a", false), (name.as_str(), true)] {
+    let source = harness.registry.read_cluster(&name).await.unwrap();
+    let mut second = harness.registry.new_cluster("root", "second", json!({}), source.base_uid()).await.unwrap();
+    let second_name = second.logical_cluster().to_owned();
+    second.resume_cron_jobs();
+    second.set_content(source);
+    second.stage().await.unwrap().publish().await.unwrap();
+    for (cluster, is_suspended) in [("a", false), (name.as_str(), true), (second_name.as_str(), false)] {
         let cron_job = harness.call(cluster, &format!("get {CRON_JOBS}/mail"), Value::Null).await.expect(200);
         assert_eq!(cron_job["spec"]["suspend"] == true, is_suspended, "{cluster}");
     }

@@ -138,3 +138,19 @@ fn store(container: &mut Value, values: &mut Values, variables: &BTreeMap<String
         }
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manifest_does_not_start_without_its_hidden_words() {
+        let mut container = json!({"name": "app"});
+        let variables = [(format!("{ARGUMENT_VARIABLE_PREFIX}COMMAND_2"), Some("hunter22".to_owned()))].into();
+        store(&mut container, &mut Values::default(), &variables, "cache");
+        let mut deployment = json!({"spec": {"template": {"spec": {"containers": [container]}}}});
+        require_values(&mut deployment);
+        let variable = &deployment["spec"]["template"]["spec"]["containers"][0]["env"][0];
+        assert_eq!(variable["valueFrom"]["secretKeyRef"]["optional"], false);
+    }
+}

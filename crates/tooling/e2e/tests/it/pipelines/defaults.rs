@@ -34,6 +34,9 @@ fn an_inferred_name_replaces_no_other_app_and_a_deleted_one_keeps_its_data_and_s
     deploy_script(cli, shop, SHOP_SCRIPT)?.ok()?;
     site.expect("/", 200, "shop\nshop\n")?;
 
+    cli.output("app delete web")?;
+    cli.kubectl("kubeconfig", "web")?.run_ok(&["delete", "persistentvolumeclaims", "--all"])?;
+    cli.run(blog)?.expect_error("an earlier app web has left its secrets")?;
     cli.output(&format!("{blog} --name web"))?;
     cli.output("app delete web --delete-volumes")?;
     assert!(cli.kubectl("kubeconfig", "web")?.list(&["secrets"])?.is_empty());
