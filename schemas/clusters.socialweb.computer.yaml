@@ -2,7 +2,7 @@
 apiVersion: apis.kcp.io/v1alpha1
 kind: APIResourceSchema
 metadata:
-  name: v1alpha1-692ae7cf.clusters.socialweb.computer
+  name: v1alpha1-d586d800.clusters.socialweb.computer
 spec:
   group: socialweb.computer
   names:
@@ -154,6 +154,11 @@ spec:
             phase: Initializing
           description: "Observed state."
           properties:
+            blockedDestinations:
+              description: "The most recent outside destinations to which the cluster's nodes have blocked a connection, as `host:port`."
+              items:
+                type: string
+              type: array
             conditions:
               description: "Conditions: `Ready`, `Scaling`, `Asleep`, `WaitingForWebhooks`, `DiskLimited`, `CloudCost`."
               items:
@@ -338,6 +343,44 @@ spec:
             url:
               description: "The URL for clients."
               type: string
+            volumes:
+              description: "The size and the use of each volume."
+              items:
+                description: "The volume of a bound PersistentVolumeClaim."
+                properties:
+                  capacityBytes:
+                    default: 0
+                    description: "The size of the volume."
+                    format: int64
+                    type: integer
+                  claim:
+                    default: ""
+                    description: "The name of the claim."
+                    type: string
+                  full:
+                    description: "Present while it is nearly full and does not grow: the cause, and the remedy."
+                    type: string
+                  grows:
+                    description: "Whether the server expands it before it is full."
+                    type: boolean
+                  namespace:
+                    default: ""
+                    description: "The namespace of the claim."
+                    type: string
+                  usedBytes:
+                    description: "The size of its files, as a node has last reported it."
+                    format: int64
+                    type: integer
+                  usedPercent:
+                    description: "The used share of its space or of its inodes, whichever is greater."
+                    format: int32
+                    type: integer
+                  volume:
+                    default: ""
+                    description: "The name of the PersistentVolume."
+                    type: string
+                type: object
+              type: array
           type: object
       type: object
     served: true
