@@ -166,7 +166,7 @@ pub(crate) struct ClusterPurgeOptions {
     /// The name of the deleted cluster. An existing cluster with this name is not affected
     pub(crate) name: String,
     /// The ID in `cluster backups`, if several deleted clusters have this name
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "ID", help_heading = "Deletion")]
     pub(crate) backup: Option<String>,
     /// Erase a cluster of this account, given as a DID or handle
     #[arg(long, value_parser = AtIdentifier::from_input, help_heading = "Operator")]
