@@ -189,6 +189,9 @@ mod long {
         wait_for_event(&kubectl, "cannot use Secret site: it does not exist")?;
         serve_new_certificate(&env, &kubectl, &site).context("the first certificate")?;
         serve_new_certificate(&env, &kubectl, &site).context("the renewed certificate")?;
+        site.wait_for("/", 308, "https://")?;
+        kubectl.run_ok(&["annotate", "ingress/site", "nginx.ingress.kubernetes.io/ssl-redirect=false"])?;
+        site.wait_for("/", 200, "version 1")?;
 
         // Clients that stop reading must not stall the node's connection, which all requests share.
         let stalled_downloads = start_downloads(&site, 3)?;
