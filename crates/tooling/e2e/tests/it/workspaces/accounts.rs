@@ -105,8 +105,11 @@ mod long {
         annotate("max-clusters=3")?;
         annotate("max-stored-bytes=1Mi")?;
         annotate("max-volume-bytes=128Mi")?;
-        gateway.call(&session, "restoreCluster", &json!({"source": "ci", "name": "returned"}))?;
-        ensure!(gateway.call(&session, "purgeCluster", &json!({"name": "ci"}))?["purged"][0].is_string());
+        let id = gateway.call(&session, "listBackups", &json!({"deleted": true}))?["backups"][0]["id"].take();
+        gateway.call(&session, "restoreCluster", &json!({"source": "ci", "name": "returned", "backup": id}))?;
+        let purge = |input| anyhow::Ok(gateway.call(&session, "purgeCluster", &input)?["purged"].take());
+        assert_eq!(purge(json!({"name": "ci"}))?, json!([]), "the name alone means the account's own cluster");
+        assert_eq!(purge(json!({"name": "ci", "backup": id}))?, json!([id]));
         gateway.env.teardown()
     }
 
