@@ -1,4 +1,4 @@
-//! What a deleted app leaves for a later one with its name.
+//! Records the volumes and the settings of a deleted app, which a later app with its name takes over.
 //!
 //! Each claim that outlasts the app describes it in an annotation, so the description ends with the data.
 

@@ -109,7 +109,7 @@ async fn revoke_removed(gateway: &Gateway, removed: &mut BTreeSet<Did>) -> Resul
                         tracing::warn!(%did, ?status, "revoking an account that its PDS no longer serves");
                         isolate(did.as_str(), gateway.revoke_account(&did, Denial::User)).await;
                     }
-                    // Nobody else could release them.
+                    // The owner can no longer sign in to release the VMs.
                     isolate(did.as_str(), async { gateway.release_vms(&did).await.map(drop) }).await;
                 }
                 removed.insert(did);

@@ -133,7 +133,7 @@ impl Writer {
                             Step::None => {}
                             Step::Wait(remaining) => wait_timeout = remaining,
                             Step::Compact(revision) => {
-                                // Nobody reads the reply. After a failure, the history is found to be large again.
+                                // The writer ignores the reply, and schedules another compaction if this one fails.
                                 let request = Request::Compact { revision, reply: oneshot::channel().0 };
                                 self.commit_and_reply(writer_state, vec![request]).await;
                                 wait_timeout = idle_timeout;

@@ -1,6 +1,6 @@
 //! The imported images that go when nothing needs them, and the return of removed images from a backup.
 //!
-//! Whoever is about to write an object that names a temporary image pins it first. A pin also changes the time of the
+//! A caller pins a temporary image before it writes an object that names it. A pin also changes the time of the
 //! file, so a removal notices one that was taken and released while the caller searched the objects.
 
 use std::collections::BTreeSet;

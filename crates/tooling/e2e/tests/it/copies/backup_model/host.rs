@@ -42,7 +42,7 @@ pub(super) struct Restored {
     pub(super) is_delayed: bool,
 }
 
-/// What the operator has kept off the host.
+/// The credential for a restore that the operator has stored off the host.
 #[derive(Clone, Copy)]
 pub(super) enum Keys<'a> {
     File(&'a Path),
