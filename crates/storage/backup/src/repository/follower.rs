@@ -10,14 +10,15 @@
 //! | directory | The files of one kind and owner, such as a cluster's volumes |
 //! | task | Reads one directory, and uploads its changed chunks. It can outlast the round that has started it |
 //! | delay | A path that a moment has in an earlier state, because its task is still running or has failed |
-//! | sweep | A round that checks all directories. The others check only the volumes that can have changed |
+//! | sweep | A round that checks all directories. The others check only the volumes that can have changed, and the images of changed workloads |
 //!
 //! # Invariants
 //!
 //! A comment that starts with "Invariant" marks each step that keeps one.
 //!
-//! - A moment has every write that was acknowledged before its round started, except in its delays. A large upload of
+//! - A moment has every write that was acknowledged before its round started, except in its delays. A large volume of
 //!   one cluster therefore does not hold up the moments of the others.
+//! - A moment with a changed workload waits for the container images that the workload can name.
 //! - A file enters a moment only with its content at one instant. Otherwise it keeps its content of the last moment.
 //! - No restore of a moment mixes the restored objects of a cluster with its replaced volumes.
 //! - No change is lost. A follower that fails after it has taken changes from the store is replaced.
@@ -33,6 +34,7 @@ mod round;
 mod store_changes;
 mod trees;
 mod vault_changes;
+mod workloads;
 mod writer;
 
 use super::manifest::{ClusterInfo, server_of};

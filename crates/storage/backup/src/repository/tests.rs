@@ -1,6 +1,7 @@
 //! Tests of whole operations on a repository in a directory.
 
 mod buckets;
+mod container_images;
 mod followers;
 mod lineages;
 mod lost_objects;

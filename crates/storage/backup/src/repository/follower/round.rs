@@ -17,10 +17,12 @@ use super::directory::{Context, Limits};
 use super::entries::{Entries, FollowedStore};
 use super::replacements::Replacements;
 use super::vault_changes::FollowedVault;
+use super::workloads::ChangedWorkloads;
 use super::writer::{Draft, TimelineWriter};
 use super::{Connection, Progress, RoundError};
 use crate::Result;
 use crate::repository::timeline::Delay;
+use crate::repository::timeline::change::is_deletion;
 use crate::repository::timeline::replay::Replayed;
 use crate::repository::upload::Source;
 use directories::Directories;
@@ -135,7 +137,11 @@ impl Rounds {
                 vault.restart(started_at);
             }
         }
+        let mut workloads = ChangedWorkloads::default();
         let deleted = self.store.write(&mut draft, entries, |entry| {
+            if !is_deletion(entry) {
+                workloads.observe(&entry.key);
+            }
             self.replacements.observe(entry, taken_at);
             if has_all_entries && let Some(vault) = &mut self.vault {
                 vault.observe(entry);
@@ -153,6 +159,7 @@ impl Rounds {
         }
         clusters.extend(self.replacements.clusters().cloned());
         self.directories.follow(&mut draft, started_at, &clusters, is_sweep)?;
+        self.directories.wait_for_images(&mut draft, started_at, &workloads)?;
 
         let delays = self.delays(&draft, started_at);
         let mut new_objects = 0;

@@ -5,6 +5,7 @@ use crate::Result;
 use crate::disk::file_names;
 use crate::repository::follower::directory::{Context, Directory};
 use crate::repository::follower::file::FollowedFile;
+use crate::repository::follower::workloads::ChangedWorkloads;
 use crate::repository::follower::writer::Draft;
 use crate::repository::timeline::change::Change;
 use crate::repository::timeline::replay::ReplayedFile;
@@ -21,6 +22,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// How long a round waits for the tasks that it has started.
 const TASK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a task for container images can hold up the moments, so that one account cannot stop those of the others.
+const IMAGE_TIMEOUT: Duration = Duration::from_mins(5);
 /// After this many failures in a row, a directory is checked only when it would be without them.
 const MAX_PROMPT_RETRIES: u32 = 3;
 const OVER_LIMIT: &str = "its account has exceeded --backup-account-daily-upload";
@@ -33,6 +36,7 @@ struct Slot {
     directory: Option<Directory>,
     /// The oldest ID with which the names of its task's packs can start.
     task_since: String,
+    task_started_at: Instant,
     /// Whether it must be checked once its task has finished.
     is_due: bool,
     /// Whether it is due, and waits because its account has exceeded the upload limit.
@@ -49,6 +53,7 @@ impl Slot {
             published_at: directory.read_at,
             directory: Some(directory),
             task_since: String::new(),
+            task_started_at: Instant::now(),
             is_due: false,
             is_over_limit: false,
             failures: Vec::new(),
@@ -62,6 +67,8 @@ pub(super) struct Directories {
     context: Arc<Context>,
     slots: BTreeMap<Name, Slot>,
     tasks: JoinSet<Result<Directory>>,
+    /// The results of the tasks that have ended while a round was waiting for images. The next round publishes them.
+    postponed: Vec<Directory>,
     /// The files that were found deleted. The next moment removes them, because its store is newer than their deletion.
     removed: Vec<String>,
     /// The start of the last sweep. A directory that is new had no file then.
@@ -103,6 +110,7 @@ impl Directories {
             context,
             slots: directories.into_iter().map(|(name, directory)| (name, Slot::new(directory))).collect(),
             tasks: JoinSet::new(),
+            postponed: Vec::new(),
             removed: Vec::new(),
             swept_at: moment.captured_at,
             has_swept: false,
@@ -127,6 +135,9 @@ impl Directories {
         clusters: &BTreeSet<String>,
         is_sweep: bool,
     ) -> Result<()> {
+        for directory in std::mem::take(&mut self.postponed) {
+            self.publish(draft, directory)?;
+        }
         while let Some(finished) = self.tasks.join_next().now_or_never().flatten() {
             self.publish(draft, finished.map_err(io::Error::other)??)?;
         }
@@ -159,16 +170,52 @@ impl Directories {
         self.last_clusters.clone_from(clusters);
         self.last_round_at = started_at;
 
-        // Invariant: no task holds up a moment. One that takes longer becomes a delay.
+        // Invariant: no volume holds up a moment. A task that takes longer becomes a delay.
         let deadline = Instant::now() + TASK_TIMEOUT;
         while !awaited.is_empty() {
-            let next = async { Ok(timeout_at(deadline, self.tasks.join_next()).await) };
-            let Ok(Some(finished)) = self.context.objects.wait(next)? else { break };
-            let directory = finished.map_err(io::Error::other)??;
+            let Some(directory) = self.next_result(deadline)? else { break };
             awaited.remove(&(directory.kind, directory.owner.clone()));
             self.publish(draft, directory)?;
         }
         Ok(())
+    }
+
+    /// Invariant: a moment has the container images that its workloads name. Each was stored before its workload.
+    pub(super) fn wait_for_images(
+        &mut self,
+        draft: &mut Draft,
+        started_at: Timestamp,
+        workloads: &ChangedWorkloads,
+    ) -> Result<()> {
+        let names = workloads.image_directories(&self.context.volumes.disk().state_dir);
+        // The task of an earlier round may have listed its directory before the image was added.
+        self.wait_for_tasks(draft, &names)?;
+        for name in &names {
+            self.check(name, started_at, false);
+        }
+        self.wait_for_tasks(draft, &names)
+    }
+
+    /// Publishes the results of the running tasks of `names`, except for those that exceed [`IMAGE_TIMEOUT`].
+    fn wait_for_tasks(&mut self, draft: &mut Draft, names: &BTreeSet<Name>) -> Result<()> {
+        loop {
+            let running = names.iter().filter_map(|name| self.slots.get(name)).filter(|slot| slot.directory.is_none());
+            let Some(last_start) = running.map(|slot| slot.task_started_at).max() else { return Ok(()) };
+            let Some(directory) = self.next_result(last_start + IMAGE_TIMEOUT)? else { return Ok(()) };
+            if names.contains(&(directory.kind, directory.owner.clone())) {
+                self.publish(draft, directory)?;
+            } else {
+                // Its volumes could be much newer than the moment's objects.
+                self.postponed.push(directory);
+            }
+        }
+    }
+
+    /// Returns the directory of the next task that finishes before `deadline`.
+    fn next_result(&mut self, deadline: Instant) -> Result<Option<Directory>> {
+        let next = async { Ok(timeout_at(deadline, self.tasks.join_next()).await) };
+        let Ok(Some(finished)) = self.context.objects.wait(next)? else { return Ok(None) };
+        Ok(Some(finished.map_err(io::Error::other)??))
     }
 
     /// Lists the directories that have a slot or may exist on the host.
@@ -239,12 +286,17 @@ impl Directories {
         }
         let unpublished_since = directory.files.values().filter_map(FollowedFile::unpublished_since).min();
         slot.task_since = unpublished_since.map_or_else(|| self.context.last_moment(), str::to_owned);
+        slot.task_started_at = Instant::now();
         self.tasks.spawn(directory.follow(self.context.clone()));
         true
     }
 
     /// Adds the consistent files of a finished task to the moment.
     fn publish(&mut self, draft: &mut Draft, mut directory: Directory) -> Result<()> {
+        // A round can run two tasks of one directory, and the second can find a removed file again.
+        for path in self.removed.extract_if(.., |path| directory.files.contains_key(path)) {
+            draft.write(&Change::RemoveFile(path).to_record()?)?;
+        }
         for path in directory.removed.drain(..) {
             // The task has seen this file disappear and return, and its map has started from nothing.
             if directory.files.contains_key(&path) {
