@@ -12,6 +12,7 @@ mod recovery;
 mod schedule;
 mod status;
 mod succession;
+mod window;
 
 pub use continuous::LastMomentSaver;
 pub(crate) use continuous::{DeletionSaver, Report};
@@ -316,7 +317,7 @@ impl Backups {
 
         // A full repository fails every backup until it is pruned. After a failed backup, an error of the pruning is not
         // recorded, because it usually has the same cause.
-        let prune = repository.prune(&server, config.retention, status.damaged.clone());
+        let prune = repository.prune(&server, status.retention(config.retention), status.damaged.clone());
         let pruned = if result.is_ok() {
             self.observe(Operation::Prune, &mut status, prune).await
         } else {
@@ -369,7 +370,7 @@ impl Backups {
     async fn prune_now(&self) -> Result<Vec<String>> {
         ensure!(!self.target.is_drill, "this server is a drill copy, which never writes to a repository");
         let mut status = self.status().await?;
-        let retention = self.target.config.retention;
+        let retention = status.retention(self.target.config.retention);
         let prune = self.target.repository.prune_now(&status.server, retention, status.damaged.clone());
         let pruned = self.free(prune).await?;
         if let Some(continuous) = &self.continuous {

@@ -1,4 +1,4 @@
-//! Measures how far the host's clock was set back, by comparing it with `CLOCK_BOOTTIME`, which cannot be set.
+//! Measures how far the host's clock was set, by comparing it with `CLOCK_BOOTTIME`, which cannot be set.
 
 use jiff::{SignedDuration, Timestamp};
 use rustix::time::{ClockId, clock_gettime};
@@ -32,12 +32,19 @@ impl BootTime {
         Self::read().map_or(SignedDuration::ZERO, |current| self.backward_step_until(&current))
     }
 
-    fn backward_step_until(&self, later: &Self) -> SignedDuration {
-        let step = self.booted_at.duration_since(later.booted_at);
-        if self.boot_id != later.boot_id || step < MIN_STEP {
-            return SignedDuration::ZERO;
+    /// Returns how far the clock was set forward until `later` was read, or `None` if that is of another boot.
+    pub(super) fn step_until(&self, later: &Self) -> Option<SignedDuration> {
+        if self.boot_id != later.boot_id {
+            return None;
         }
-        step
+        Some(later.booted_at.duration_since(self.booted_at))
+    }
+
+    fn backward_step_until(&self, later: &Self) -> SignedDuration {
+        match self.step_until(later) {
+            Some(step) if -step >= MIN_STEP => -step,
+            _ => SignedDuration::ZERO,
+        }
     }
 }
 

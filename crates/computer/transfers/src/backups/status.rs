@@ -1,8 +1,9 @@
 //! The results of the last operations on the backups. They are in the store, but in no backup.
 
 use super::clock::BootTime;
+use super::window::{Reading, Readings};
 use anyhow::{Context, Result};
-use backup::repository::{BackupInfo, Pruned, new_server_id, server_of};
+use backup::repository::{BackupInfo, Pruned, Retention, new_server_id, server_of};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,6 +70,8 @@ pub(super) struct Status {
     /// How far the clock was set back since the start of the last backup.
     #[serde(skip)]
     pub(super) backward_step: SignedDuration,
+    /// The clock during the window of the continuous backup.
+    pub(super) clock_readings: Readings,
     /// The ID of the checkpoint with which this server has started its last timeline.
     pub(super) first_checkpoint: Option<String>,
     /// It is above the ID of the last backup if the clock was set back.
@@ -128,6 +131,16 @@ impl Status {
     /// Returns the time that the clock would show at `now` if it had not been set back since the last backup.
     pub(super) fn corrected_time(&self, now: Timestamp) -> Timestamp {
         now.checked_add(self.backward_step).unwrap_or(Timestamp::MAX)
+    }
+
+    /// Returns the retention for a pruning that starts now. Its window has the moments of that much uptime.
+    pub(super) fn retention(&self, mut configured: Retention) -> Retention {
+        if let Some(window) = &mut configured.window
+            && let Some(now) = Reading::take()
+        {
+            *window = self.clock_readings.extend(*window, &now);
+        }
+        configured
     }
 
     /// Records the ID of the last backup, or of one that was taken before it.

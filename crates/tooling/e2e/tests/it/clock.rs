@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use e2e::{Artifacts, Cli, Mode, TestEnv, WAIT_TIMEOUT, until};
+use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -83,6 +84,36 @@ fn commands_work_again_soon_after_a_pause_of_the_host() -> Result<()> {
     until("a new credential", WAIT_TIMEOUT, || Ok(fs::read(&kubeconfig)? != expired))?;
     host.run("cluster create shop")?;
     host.env.teardown()
+}
+
+#[test]
+fn a_clock_that_is_far_ahead_expires_no_moment() -> Result<()> {
+    let repository = tempfile::tempdir()?;
+    let to = format!("--backup-to={}", repository.path().display());
+    let mut host = Host::new()?;
+    host.env.set_flags(&[&to, "--backup-interval=0", "--backup-continuous"]);
+    let timeline = || -> Result<Value> {
+        let mut listing: Value = serde_json::from_str(&host.run("admin backup list -o=json")?)?;
+        Ok(listing["timelines"][0].take())
+    };
+    let mut first_times = Vec::new();
+    // Each jump adds a checkpoint. By the clock, the second jump leaves no moment in the window that needs the first one.
+    for (jumps, offset_days) in [0, 400, 800].into_iter().enumerate() {
+        host.set_clock(offset_days)?;
+        host.env.start()?;
+        until("a checkpoint", WAIT_TIMEOUT, || {
+            host.run("admin backup prune")?;
+            Ok(fs::read_dir(repository.path().join("backups")).map_or(0, Iterator::count) > jumps)
+        })?;
+        let moments = timeline()?["moments"].as_u64();
+        host.run(&format!("cluster create shop{jumps}"))?;
+        until("a moment", WAIT_TIMEOUT, || Ok(timeline()?["moments"].as_u64() > moments.max(Some(1))))?;
+        host.run("admin backup prune")?;
+        first_times.push(timeline()?["from"].take());
+        host.env.stop()?;
+    }
+    ensure!(first_times.iter().all(|time| time.is_string() && *time == first_times[0]), "{first_times:?}");
+    host.env.discard()
 }
 
 mod long {

@@ -2,6 +2,7 @@
 //! window. It runs beside the rounds, so neither waits for the other.
 
 use super::{Backups, Continuous, deleted};
+use crate::backups::window::Reading;
 use anyhow::{Result, anyhow};
 use backup::repository::exact_time_of;
 use jiff::Timestamp;
@@ -82,6 +83,7 @@ impl Maintenance<'_> {
         let is_due = age >= continuous.window / CHECKPOINTS_PER_WINDOW || new_objects >= MAX_OBJECTS_PER_CHECKPOINT;
 
         let lock = backups.operation_lock.lock().await;
+        let window = self.measure_window().await?;
         if later_moments > 0 && is_due {
             // After a failure, the next attempt waits for its interval.
             continuous.new_objects.fetch_sub(new_objects, Ordering::Relaxed);
@@ -93,17 +95,28 @@ impl Maintenance<'_> {
         // A retention lock that is longer than the window refuses a deletion in every run. The other steps must go on.
         let fully_pruned = self.prune_fully_if_due().await;
         drop(lock);
-        deleted::forget_before(&*backups.store, now.checked_sub(continuous.window)?).await?;
+        deleted::forget_before(&*backups.store, now.checked_sub(window)?).await?;
         let moment_count = self.count_moments().await?;
         pruned?;
         fully_pruned?;
         Ok(moment_count == 1 && later_moments == 0)
     }
 
+    /// Records the clock, and returns how far the window reaches back by it. The caller holds the lock.
+    async fn measure_window(&self) -> Result<Duration> {
+        let window = self.continuous.window;
+        let Some(now) = Reading::take() else { return Ok(window) };
+        let mut status = self.backups.status().await?;
+        if status.clock_readings.record(now.clone(), window) {
+            status.save(&*self.backups.store).await?;
+        }
+        Ok(status.clock_readings.extend(window, &now))
+    }
+
     /// The caller holds the lock.
     async fn prune_moments(&self) -> Result<()> {
         let status = self.backups.status().await?;
-        let retention = self.backups.target.config.retention;
+        let retention = status.retention(self.backups.target.config.retention);
         let prune = self.continuous.repository.prune_timelines(&status.server, retention, status.damaged);
         self.backups.write(prune).await?;
         Ok(())
@@ -118,8 +131,8 @@ impl Maintenance<'_> {
         if is_rare && self.fully_pruned_at.elapsed() >= FULL_PRUNING_INTERVAL {
             self.fully_pruned_at = Instant::now();
             let status = backups.status().await?;
-            let prune =
-                self.continuous.repository.prune(&status.server, backups.target.config.retention, status.damaged);
+            let retention = status.retention(backups.target.config.retention);
+            let prune = self.continuous.repository.prune(&status.server, retention, status.damaged);
             backups.write(prune).await?;
         }
         Ok(())
