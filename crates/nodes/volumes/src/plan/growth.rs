@@ -7,8 +7,14 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use node_api::volume::Usage;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A volume grows from this use on, so that a fast writer has room until the expansion is complete.
+/// A volume grows from this use on.
 const GROW_PERCENT: i32 = 60;
+/// A volume that [fills fast](fills_fast) grows from this use on. A short burst of writes so takes little of the limits.
+const EARLY_GROW_PERCENT: i32 = 15;
+/// A node reports four times a second while a volume fills, so this many reports take 16 seconds.
+const REPORTS_OF_HEADROOM: u64 = 64;
+/// A smaller increase between two reports is no sign of a fast writer.
+const MIN_FAST_BYTES: u64 = 8 << 20;
 const FULL_PERCENT: i32 = 90;
 const MEBIBYTE: u64 = 1 << 20;
 /// A volume takes half of the room that a limit leaves, or all of it below this size.
@@ -37,6 +43,8 @@ pub(crate) type Reports = BTreeMap<String, Report>;
 pub(crate) struct Observed<'a> {
     pub claim: &'a PersistentVolumeClaim,
     pub status: VolumeStatus,
+    /// Whether the last report shows a writer that needs more headroom.
+    fills_fast: bool,
     /// The request that the claim needs.
     pub grow_to: Option<u64>,
 }
@@ -66,7 +74,8 @@ pub(crate) fn observe<'a>(inventory: &'a Inventory, previous: &[VolumeStatus], r
             grows: annotation(&claim.metadata, GROW_ANNOTATION) == Some("true"),
             full: None,
         };
-        observed.push(Observed { claim, status, grow_to: None });
+        let fills_fast = earlier.zip(usage).is_some_and(|(earlier, usage)| fills_fast(earlier.usage, usage, capacity));
+        observed.push(Observed { claim, status, fills_fast, grow_to: None });
     }
     observed.sort_by(|a, b| (&a.status.namespace, &a.status.claim).cmp(&(&b.status.namespace, &b.status.claim)));
     observed
@@ -94,10 +103,20 @@ fn usage_at(report: Report, capacity: u64) -> Usage {
     Usage { used_bytes: report.usage.used_bytes.min(capacity), percent: percent as u8 }
 }
 
+/// Whether the free space lasts for too few further reports. If the reports or their handling are late, the increase is
+/// greater, and so is the headroom.
+fn fills_fast(earlier: Usage, usage: Usage, capacity: u64) -> bool {
+    // A node reports each further percent, however long that has taken.
+    let increase = usage.used_bytes.saturating_sub(earlier.used_bytes).saturating_sub(capacity / 100);
+    let free_bytes = capacity.saturating_sub(usage.used_bytes);
+    increase >= MIN_FAST_BYTES && free_bytes / REPORTS_OF_HEADROOM < increase
+}
+
 impl Observed<'_> {
     /// Whether the volume should grow.
     pub(crate) fn needs_space(&self) -> bool {
-        self.status.grows && self.status.used_percent >= Some(GROW_PERCENT)
+        let threshold = if self.fills_fast { EARLY_GROW_PERCENT } else { GROW_PERCENT };
+        self.status.grows && self.status.used_percent >= Some(threshold)
     }
 
     /// Records why the volume does not grow, if it is nearly full.
@@ -230,6 +249,50 @@ mod tests {
         }
         let (request, cause) = outcome(&inventory("9Gi", true), 95, u64::MAX);
         assert!(request.is_none() && cause.unwrap().contains("would exceed the cluster's storage limit"));
+    }
+
+    /// Writes `total_bytes` to a volume of 1 GiB, and returns its final size. The node reports as the agent does, and gets
+    /// each expansion three seconds after the decision.
+    fn write(mib_per_second: u64, total_bytes: u64) -> u64 {
+        const TICKS_PER_SECOND: u64 = 4;
+        let mut capacity = GIB;
+        let mut node_bytes = GIB;
+        let mut expansions = BTreeMap::new();
+        let mut reported = Usage { used_bytes: 0, percent: 0 };
+        let mut previous = vec![observe(&inventory("1Gi", true), &[], &reports(GIB, 0, 0)).remove(0).status];
+        // The node notices the writer after a second.
+        for tick in TICKS_PER_SECOND.. {
+            let used_bytes = tick * mib_per_second * MEBIBYTE / TICKS_PER_SECOND;
+            if used_bytes > total_bytes {
+                break;
+            }
+            node_bytes = expansions.remove(&tick).unwrap_or(node_bytes);
+            assert!(used_bytes < node_bytes, "{mib_per_second} MiB/s have filled {node_bytes} bytes");
+            let usage = Usage::new((used_bytes, node_bytes - used_bytes), (0, 1));
+            if !usage.is_news(Some(reported)) {
+                continue;
+            }
+            reported = usage;
+            let mut inventory = Inventory { max_bytes: 100 * GIB, ..inventory(&capacity.to_string(), true) };
+            inventory.images.get_mut("pvc-a").unwrap().bytes = capacity;
+            let mut volumes = observe(&inventory, &previous, &reports(node_bytes, used_bytes, usage.percent));
+            decide(&inventory, &[], u64::MAX, &mut volumes);
+            if let Some(bytes) = volumes[0].grow_to {
+                capacity = bytes;
+                expansions.insert(tick + 3 * TICKS_PER_SECOND, bytes);
+            }
+            previous = vec![volumes.remove(0).status];
+        }
+        capacity
+    }
+
+    #[test]
+    fn the_headroom_follows_the_rate_of_writing() {
+        for mib_per_second in [2, 20, 50, 100, 200, 250] {
+            assert_eq!(write(mib_per_second, 12 * GIB), 32 * GIB, "{mib_per_second} MiB/s");
+        }
+        assert_eq!(write(2, GIB / 2), GIB);
+        assert_eq!(write(100, GIB / 8), GIB);
     }
 
     #[test]

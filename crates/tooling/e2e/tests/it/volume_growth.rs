@@ -53,6 +53,18 @@ fn a_volume_grows_up_to_the_limit_and_is_then_reported_as_full() -> Result<()> {
 }
 
 #[test]
+fn a_volume_that_fills_fast_grows_early() -> Result<()> {
+    let env = TestEnv::simulated(&[])?;
+    let kubectl = env.cluster("shop", &[])?;
+    start_writer(&kubectl, "1Gi")?;
+    wait_for_text(&env, &["cluster", "get", "shop"], "of 1.0 GiB used (0%), grows")?;
+    shell(&kubectl, "writer", "truncate -s 200M /data/file")?;
+    wait_for_capacity(&kubectl, "pvc/data", "2Gi")?;
+    env.run(&["cluster", "delete", "shop"])?;
+    env.teardown()
+}
+
+#[test]
 fn a_full_volume_of_a_fixed_size_is_shown_while_its_app_sleeps() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
     // `TestEnv::run` would append `--state` to the container's command.
