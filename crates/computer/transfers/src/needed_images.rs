@@ -44,9 +44,13 @@ pub async fn find(
     scope: Scope<'_>,
     filter: NameFilter,
 ) -> Result<BTreeMap<String, String>, BoxError> {
-    let (account, cluster_prefixes) = match scope {
-        Scope::Server => (ROOT, vec![String::new()]),
-        Scope::Account { id, clusters } => (id, clusters.iter().map(|cluster| format!("{cluster}/")).collect()),
+    let account = match scope {
+        Scope::Server => ROOT,
+        Scope::Account { id, .. } => id,
+    };
+    let cluster_prefixes = match scope {
+        Scope::Server => vec![String::new()],
+        Scope::Account { clusters, .. } => clusters.iter().map(|cluster| format!("{cluster}/")).collect(),
     };
     // A deletion or a restore during the search moves a cluster between the store and the files, so these are read twice.
     let mut users = of_deleted_clusters(deleted, scope, &filter).await?;
@@ -84,7 +88,8 @@ async fn of_deleted_clusters(
         Scope::Server => None,
         Scope::Account { id, .. } => Some(id.to_owned()),
     };
-    let (deleted, filter) = (deleted.clone(), filter.clone());
+    let deleted = deleted.clone();
+    let filter = filter.clone();
     let read = move || {
         let mut users = BTreeMap::new();
         for files in deleted.list(owner.as_deref())? {
