@@ -9,13 +9,13 @@ use crate::gateway::Session;
 use crate::infra::Infras;
 use crate::journal::Journal;
 use crate::moments::wait_for_continuous_backup;
+use crate::preview::Preview;
 use crate::privacy::fork_and_visit;
 use crate::project::Project;
 use crate::records::publish_and_withdraw;
 use crate::sharing::{share_with_member, share_with_token};
 use crate::steps::{STEP_WEIGHTS, Step};
 use anyhow::{Context, Result, bail, ensure};
-use atproto::http::Request;
 use e2e::gateway::{outcome, output, string};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -23,7 +23,7 @@ use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 use simulated_cloud::{Fault, Operation};
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const MAX_CLUSTERS: usize = 3;
 /// A cluster with more keys is deleted, because each check reads all of them.
@@ -182,7 +182,7 @@ impl<'a> Account<'a> {
             }
             Step::RestoreDeleted => self.restore_deleted(index),
             Step::CheckBackups => check_and_restore(self.deployment, self.journal, &self.applications),
-            Step::Preview => self.preview(index),
+            Step::Preview | Step::PrivateHost | Step::ImageVolume => self.preview(index, step),
             Step::Project => self.deploy_project(index),
             Step::PrivateFork => {
                 let name = self.new_name("c");
@@ -370,37 +370,21 @@ impl<'a> Account<'a> {
     }
 
     /// All previews of an account have one short name, which so passes from each deleted cluster to the next.
-    fn preview(&mut self, index: usize) -> Result<()> {
+    fn preview(&mut self, index: usize, step: Step) -> Result<()> {
         let name = self.new_name("c");
         let source = &self.applications[index];
-        let script = format!("mkdir -p /www; echo {name} > /www/index.html; httpd -f -p 80 -h /www");
-        let input = json!({
-            "cluster": name, "forkOf": source.cluster, "access": "public", "expiresAfterSeconds": 86_400, "name": "web",
-            "image": e2e::IMAGE, "port": 80, "command": ["sh", "-c", script],
-            "shortName": format!("preview-{}", self.name.replace('.', "-")),
-        });
-        let started_at = Instant::now();
-        let deployed = self.call("deployImage", &input)?;
-        ensure!(deployed["expiresAt"].is_string(), "the preview {name} has no expiry");
-        let request = Request::get(string(&deployed["url"])?.parse()?);
-        let wait_until_it_serves = |outcome: &str| {
-            self.journal.retry(format_args!("open the short name of {name} after a release that has {outcome}"), || {
-                let rollout = self.session.call("getRollout", &json!({"cluster": name, "name": "web"}))?;
-                // A fault can fail a correct release, and only a new release can work after that.
-                let has_failed_unexpectedly = outcome == "Worked" && rollout["outcome"] == "Failed";
-                if has_failed_unexpectedly && !self.journal.is_undisturbed_since(started_at) {
-                    self.journal.record(self.name, format!("deploys {name} again after: {}", rollout["message"]));
-                    self.session.call("deployImage", &input)?;
-                }
-                ensure!(rollout["outcome"] == outcome && rollout["phase"] != "Progressing", "the rollout is {rollout}");
-                let body = self.session.send(request.clone())?.body;
-                ensure!(body.trim_ascii() == name.as_bytes(), "it serves {}", String::from_utf8_lossy(&body));
-                Ok(())
-            })
+        let preview = Preview {
+            journal: self.journal,
+            session: self.session,
+            account: self.name,
+            source: &source.cluster,
+            cluster: &name,
         };
-        wait_until_it_serves("Worked")?;
-        self.call("deployImage", &json!({"cluster": name, "name": "web", "command": ["false"]}))?;
-        wait_until_it_serves("Failed")?;
+        match step {
+            Step::PrivateHost => preview.deploy_with_private_url()?,
+            Step::ImageVolume => preview.deploy_with_image_volume()?,
+            _ => preview.deploy_and_fail_release()?,
+        }
         let index = self.connect(&name, source.content.clone())?;
         self.delete(index)
     }

@@ -21,6 +21,7 @@ mod invariants;
 mod journal;
 mod moments;
 mod namespace;
+mod preview;
 mod privacy;
 mod process;
 mod project;

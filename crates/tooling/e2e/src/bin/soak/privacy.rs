@@ -27,32 +27,44 @@ pub(crate) fn fork_and_visit(journal: &Journal, owner: &Session, source: &str, c
         }
         Ok(string(&read()?["cluster"]["status"]["ingressUrl"])?.parse()?)
     })?;
-    let request_as_stranger = || -> Result<()> {
-        let status = owner.send(Request::get(url.clone()))?.status;
-        if status.is_success() {
-            return Err(Violation(format!("a stranger has reached the private cluster {cluster}")).into());
-        }
-        ensure!(status == StatusCode::UNAUTHORIZED, "a stranger gets {status}");
-        Ok(())
-    };
     journal.retry(format_args!("see that a stranger does not wake {cluster}"), || {
         let input = json!({"name": cluster});
         let status = owner.call("sleepCluster", &input)?["cluster"]["status"].take();
         ensure!(status["sleep"]["phase"] == "Asleep", "its status is {status}");
-        request_as_stranger()?;
+        request_as_stranger(owner, &url)?;
         std::thread::sleep(WAKE_DELAY);
         let status = owner.call("getCluster", &input)?["cluster"]["status"].take();
         ensure!(status["sleep"]["phase"] == "Asleep", "after the request, its status is {status}");
         Ok(())
     })?;
+    visit_with_secret(journal, owner, cluster, &url)?;
+    journal.retry(format_args!("make {cluster} public"), || {
+        owner.call("updateClusterAccess", &json!({"cluster": cluster, "access": "public"}))?;
+        let status = owner.send(Request::get(url.clone()))?.status;
+        ensure!(status.is_success(), "a visitor gets {status}");
+        Ok(())
+    })
+}
+
+pub(crate) fn request_as_stranger(session: &Session, url: &Url) -> Result<()> {
+    let status = session.send(Request::get(url.clone()))?.status;
+    if status.is_success() {
+        return Err(Violation(format!("a stranger has reached the private URL {url}")).into());
+    }
+    ensure!(status == StatusCode::UNAUTHORIZED, "a stranger gets {status}");
+    Ok(())
+}
+
+/// Checks that a private URL of `cluster` admits a new header secret until that is revoked.
+pub(crate) fn visit_with_secret(journal: &Journal, owner: &Session, cluster: &str, url: &Url) -> Result<()> {
     let created = journal.retry(format_args!("create a header secret of {cluster}"), || {
-        request_as_stranger()?;
+        request_as_stranger(owner, url)?;
         owner.call("createAccessCredential", &json!({"cluster": cluster, "kind": "secret", "name": "soak"}))
     })?;
     let request = Request::get(url.clone()).header(HeaderName::from_static(SECRET_HEADER), string(&created["token"])?);
     journal.retry(format_args!("visit {cluster} with its header secret"), || {
         let status = owner.send(request.clone())?.status;
-        request_as_stranger()?;
+        request_as_stranger(owner, url)?;
         ensure!(status.is_success(), "the secret gets {status}");
         Ok(())
     })?;
@@ -64,12 +76,6 @@ pub(crate) fn fork_and_visit(journal: &Journal, owner: &Session, source: &str, c
         }
         let status = owner.send(request.clone())?.status;
         ensure!(status == StatusCode::UNAUTHORIZED, "the revoked secret gets {status}");
-        request_as_stranger()
-    })?;
-    journal.retry(format_args!("make {cluster} public"), || {
-        owner.call("updateClusterAccess", &json!({"cluster": cluster, "access": "public"}))?;
-        let status = owner.send(Request::get(url.clone()))?.status;
-        ensure!(status.is_success(), "a visitor gets {status}");
-        Ok(())
+        request_as_stranger(owner, url)
     })
 }

@@ -27,6 +27,10 @@ pub(crate) enum Step {
     Fork,
     /// Deploys an app with a short name to a fork that expires, and then a release that fails. Deletes the fork.
     Preview,
+    /// Deploys an app with a private URL to a public fork, and visits it as a stranger and with a secret. Deletes the fork.
+    PrivateHost,
+    /// Deploys an image with a `VOLUME` to a fork, and reads a file in the next release. Deletes the fork.
+    ImageVolume,
     /// Deploys a project to a fork, and then an update that may fail. Deletes the fork.
     Project,
     /// Visits a private fork as a stranger and with a header secret, and makes it public. Deletes the fork.
@@ -57,7 +61,7 @@ pub(crate) enum Step {
     Delete,
 }
 
-pub(crate) const STEP_WEIGHTS: [(Step, u32); 30] = [
+pub(crate) const STEP_WEIGHTS: [(Step, u32); 32] = [
     (Step::Create, 2),
     (Step::Write, 2),
     (Step::Record, 2),
@@ -73,6 +77,8 @@ pub(crate) const STEP_WEIGHTS: [(Step, u32); 30] = [
     (Step::NoisyPod, 1),
     (Step::Fork, 2),
     (Step::Preview, 1),
+    (Step::PrivateHost, 1),
+    (Step::ImageVolume, 1),
     (Step::Project, 1),
     (Step::PrivateFork, 1),
     (Step::Share, 2),
@@ -97,6 +103,8 @@ impl Step {
             Self::Create
                 | Self::Fork
                 | Self::Preview
+                | Self::PrivateHost
+                | Self::ImageVolume
                 | Self::Project
                 | Self::PrivateFork
                 | Self::BackUp
