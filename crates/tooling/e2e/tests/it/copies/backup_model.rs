@@ -69,7 +69,8 @@ fn run_sequence(seed: u64) -> Result<Vec<Outcome>> {
     let scenario = Scenario::new(seed);
     let log = host::Log::new();
     Sequence::run(&scenario, &log).with_context(|| {
-        format!("PROPTEST_RNG_SEED={seed} {SEQUENCES_VARIABLE}=1 repeats this sequence\n{scenario:?}\n{}", log.text())
+        let settings = format!("PROPTEST_RNG_SEED={seed} {SEQUENCES_VARIABLE}=1{}", rounds("", " with --all"));
+        format!("{settings} repeats this sequence\n{scenario:?}\n{}", log.text())
     })
 }
 

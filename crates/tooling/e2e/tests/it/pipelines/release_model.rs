@@ -361,7 +361,7 @@ fn run_sequences(count: usize, random: &mut StdRng) -> Result<()> {
         }
     }
     in_parallel(&mut sequences, |sequence| sequence.deploy_first())?;
-    let mut plan = vec![Round::Steps; rounds(2, 4)];
+    let mut plan = vec![Round::Steps; rounds(1, 4)];
     plan.extend(rounds(&[Round::Restart][..], &[Round::Restart, Round::Restore]));
     plan.shuffle(random);
     for round in plan {

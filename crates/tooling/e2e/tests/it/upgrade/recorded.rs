@@ -112,6 +112,7 @@ fn check_moment(archive: &Path) -> Result<bool> {
     Ok(true)
 }
 
+/// Lists the archives, oldest release first.
 pub(super) fn archives(directory: &str) -> Result<Vec<PathBuf>> {
     let mut archives = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -121,23 +122,33 @@ pub(super) fn archives(directory: &str) -> Result<Vec<PathBuf>> {
         }
     }
     ensure!(!archives.is_empty(), "{directory} has no release");
+    archives.sort_by_key(|path| {
+        let name = path.file_name().unwrap().to_string_lossy();
+        Vec::from_iter(name.split('.').map_while(|number| number.parse::<u32>().ok()))
+    });
     Ok(archives)
 }
 
 #[test]
-fn the_state_the_backups_and_the_export_of_each_release_open() -> Result<()> {
-    for archive in archives(FIXTURES)? {
-        check_release(&archive).with_context(|| archive.display().to_string())?;
-    }
-    Ok(())
+fn the_state_the_backups_and_the_export_of_the_last_release_open() -> Result<()> {
+    check_release(&archives(FIXTURES)?.pop().unwrap())
 }
 
 #[test]
-fn a_moment_of_each_release_has_the_writes_after_its_full_backup() -> Result<()> {
-    let mut has_checked = false;
-    for archive in archives(FIXTURES)? {
-        has_checked |= check_moment(&archive).with_context(|| archive.display().to_string())?;
-    }
-    ensure!(has_checked, "{FIXTURES} has no release with a continuous backup");
+fn a_moment_of_the_last_release_has_the_writes_after_its_full_backup() -> Result<()> {
+    ensure!(check_moment(&archives(FIXTURES)?.pop().unwrap())?, "the last release has no continuous backup");
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_state_the_backups_the_export_and_the_moment_of_each_earlier_release_open() -> Result<()> {
+        for archive in archives(FIXTURES)?.iter().rev().skip(1) {
+            check_release(archive).with_context(|| archive.display().to_string())?;
+            check_moment(archive).with_context(|| archive.display().to_string())?;
+        }
+        Ok(())
+    }
 }

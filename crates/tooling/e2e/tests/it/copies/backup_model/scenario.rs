@@ -6,8 +6,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use std::time::Duration;
+use test_support::rounds;
 
-const STEPS: usize = 5;
 /// In seconds. Certificates tolerate the difference, and the continuous backup notices it.
 const CLOCK_OFFSETS: [i64; 3] = [-30, 0, 30];
 /// Moments expire during a sequence with the short window.
@@ -81,7 +81,7 @@ impl Scenario {
         let mut random = StdRng::seed_from_u64(seed);
         let window = choose(&mut random, &WINDOWS);
         let mut steps = Vec::<Step>::new();
-        for _ in 0..STEPS {
+        for _ in 0..rounds(2, 5) {
             let action = match steps.last() {
                 Some(Step { action: Action::DeleteCluster, .. }) if random.random_ratio(3, 4) => {
                     restore_cluster(&mut random, window.is_some())
@@ -97,7 +97,7 @@ impl Scenario {
         }
         // Even a run of two sequences then has a failing `doctor`.
         if seed.is_multiple_of(2) {
-            let index = random.random_range(0..STEPS);
+            let index = random.random_range(0..steps.len());
             steps[index].action = truncate_volume(&mut random);
         }
         Self { window, steps }
