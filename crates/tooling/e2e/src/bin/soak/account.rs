@@ -423,7 +423,8 @@ impl<'a> Account<'a> {
             let listed = self.session.call("listBackups", &json!({"cluster": source, "deleted": true}))?;
             // A deleted cluster gives way when a fault fills the disk.
             let Some(id) = listed["backups"][0]["id"].as_str() else { return Ok(false) };
-            self.session.call("restoreCluster", &json!({"source": source, "backup": id, "name": name})).map(|_| true)
+            let input = json!({"source": source, "backup": id, "name": name, "access": "public"});
+            self.session.call("restoreCluster", &input).map(|_| true)
         })?;
         if !is_restored {
             self.journal.record(self.name, format!("the server has not kept {source}"));

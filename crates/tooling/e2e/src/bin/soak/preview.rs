@@ -59,7 +59,7 @@ impl Preview<'_> {
         let script = format!("mkdir -p /www; echo {} > /www/index.html; httpd -f -p 80 -h /www", self.cluster);
         json!({
             "cluster": self.cluster, "forkOf": self.source, "access": "public", "expiresAfterSeconds": 86_400,
-            "name": "web", "image": e2e::IMAGE, "port": 80, "command": ["sh", "-c", script],
+            "name": "web", "image": e2e::IMAGE, "port": 80, "urlAccess": "public", "command": ["sh", "-c", script],
             "shortName": format!("preview-{}", self.account.replace('.', "-")),
         })
     }
