@@ -49,7 +49,8 @@ impl ClusterSettings {
     /// Checks the settings for the cluster `name`, which is `existing` unless this run creates it.
     pub fn validate(&self, name: &str, existing: Option<&Cluster>) -> Result<(), Error> {
         if let Some(origin) = &self.origin {
-            origin.check(existing)?;
+            let source = existing.and_then(|cluster| cluster.metadata.annotations.as_ref()?.get(FORK_OF_ANNOTATION));
+            origin.check(existing, source.is_some() && source == self.fork_of.as_ref())?;
         }
         if self.fork_of.as_deref() == Some(name) {
             return Err(Error::Invalid(format!("cluster {name:?} cannot be a fork of itself; name another cluster")));

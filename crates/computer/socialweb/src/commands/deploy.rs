@@ -53,7 +53,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     check_cluster_name(&cluster)?;
     let mut cluster_settings = cluster_settings(&options);
     if let Source::Directory(directory) = &source {
-        let origin = origin::find(directory, &options)?;
+        let origin = origin::find(directory, &settings.name, &options)?;
         settings.image_source = settings.image_source.map(|name| origin.image_source(&name));
         cluster_settings.origin = Some(origin);
     }

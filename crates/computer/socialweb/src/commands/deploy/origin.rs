@@ -6,8 +6,8 @@ use anyhow::{Context, Result};
 use deploy::Origin;
 use std::path::Path;
 
-/// `path` is a directory, or a Compose file in it.
-pub(super) fn find(path: &Path, options: &DeployOptions) -> Result<Origin> {
+/// `path` is a directory, or a Compose file in it. `app` is the name of the app or the project.
+pub(super) fn find(path: &Path, app: &str, options: &DeployOptions) -> Result<Origin> {
     let mut directory = path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?;
     if !directory.is_dir() {
         directory.pop();
@@ -16,8 +16,8 @@ pub(super) fn find(path: &Path, options: &DeployOptions) -> Result<Origin> {
     let created = directory.metadata().and_then(|metadata| metadata.created()).ok();
     let created = created.and_then(|time| jiff::Timestamp::try_from(time).ok()).unwrap_or_default();
     let local = format!("{} {created}", directory.display());
-    let is_explicit = options.cluster.is_some() || options.name.is_some();
-    Ok(Origin::new(repository(&directory).as_deref(), &local, is_explicit))
+    let origin = Origin::new(repository(&directory).as_deref(), &local, options.cluster.is_some());
+    Ok(origin.for_app(app, options.name.is_some()))
 }
 
 /// Returns the remote, and the path of the directory in the repository.

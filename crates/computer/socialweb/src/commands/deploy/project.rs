@@ -27,7 +27,7 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
     check_cluster_name(&cluster)?;
     let target = Target::new(connect_to_target(paths, options.local, &options.remote, None).await?, cluster);
     let mut cluster_settings = cluster_settings(options);
-    cluster_settings.origin = Some(super::origin::find(file, options)?);
+    cluster_settings.origin = Some(super::origin::find(file, &translation.project.name, options)?);
     // A mistake should not cost a build, and an image that is deployed needs no upload.
     let preview = target.deploy_project(paths, &translation.project, &cluster_settings, true).await?;
     if let Some(name) = preview.removed.iter().find(|name| translation.inactive.contains(name)) {

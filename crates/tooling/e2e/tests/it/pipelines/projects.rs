@@ -214,14 +214,16 @@ mod long {
         let production = site(&cli.output("deploy ./shop/app")?)?;
         for (path, remote) in [("blog/app", Some("git@git.invalid:team/blog.git")), ("copy/app", None)] {
             write(path, "2", remote)?;
-            cli.run(&format!("deploy ./{path}"))?.expect_error("was deployed from another directory")?;
+            for flags in ["", "--cluster app"] {
+                cli.run(&format!("deploy ./{path} {flags}"))?.expect_error("was deployed from another directory")?;
+            }
         }
         production.expect("/", 200, "V=1")?;
 
         write("clone/app", "3", Some("https://git.invalid/team/shop"))?;
         cli.output("deploy ./clone/app")?;
         production.expect("/", 200, "V=3")?;
-        cli.output("deploy ./copy/app --cluster app")?;
+        cli.output("deploy ./copy/app --name app")?;
         ensure!(cli.run("deploy ./copy/app")?.errors.contains("no service has changed"));
         cli.output("cluster delete app")?;
         fixture.gateway.env.teardown()

@@ -73,7 +73,7 @@ impl<'a> ProjectSequence<'a> {
         pods.retain(|name, _| current.get(name) == versions.get(name));
         let directory = format!("./{cluster}-{}", self.base.next_number());
         write_project(&self.base.cli.home().join(&directory), &file, &format!("page {}.", versions["web"]))?;
-        Streaming::start(&mut self.base.command(&format!("deploy {directory} --cluster {cluster} {flags}")))
+        Streaming::start(&mut self.base.command(&format!("deploy {directory} --name shop --cluster {cluster} {flags}")))
     }
 
     fn finish(&mut self, versions: Versions, client: Streaming, cluster: &str) -> Result<()> {
