@@ -29,7 +29,7 @@ use crate::Store;
 use crate::attachments::{Attachments, status_id};
 use crate::grants::Grants;
 use crate::store::cache::Cache;
-use crate::store::{PinnedImage, cache_key, files};
+use crate::store::{Owner, PinnedImage, cache_key, files};
 pub(crate) use plan::Plan;
 
 const DESCRIPTION: &str = "image";
@@ -62,6 +62,7 @@ impl Entry {
 #[derive(Clone)]
 pub(crate) struct KeptImages {
     pub(crate) cluster_dir: PathBuf,
+    pub(crate) owner: Owner,
     pub(crate) store: Store,
     /// The caches in which the cluster's pulled images can be.
     pub(crate) caches: Vec<Cache>,

@@ -30,7 +30,7 @@ use crate::kept::KeptImages;
 use crate::pod_images::{self, PodImages};
 use crate::pull::{AccountImages, Puller};
 use crate::store::cache::Cache;
-use crate::store::{PinnedImage, full_name};
+use crate::store::{Owner, PinnedImage, full_name};
 use crate::{Options, OtherHosts, Overflow, Store};
 
 const MAX_REQUEST_BYTES: usize = 128 << 10;
@@ -170,8 +170,16 @@ impl ImageService {
         caches
     }
 
+    fn owner(&self, cluster: &str) -> Owner {
+        match (self.puller.shared.account_of)(cluster) {
+            Some(_) => Owner::Account,
+            None => Owner::Operator,
+        }
+    }
+
     fn kept(&self, cluster: &str) -> KeptImages {
         KeptImages {
+            owner: self.owner(cluster),
             cluster_dir: self.clusters_dir.join(cluster),
             store: self.store.clone(),
             caches: self.caches(cluster),
@@ -257,7 +265,7 @@ impl ImageService {
             let reason = is_own_image.then(|| PULL_SECRET_HINT.to_owned());
             let proxy = options.registries.proxy.clone().filter(|_| !pull.in_cluster);
             let status = PullStatus::Direct(DirectPull { proxy, reason, ..direct_pull_settings(options, &name) });
-            return Ok(self.mention_imported(&name, status).await);
+            return Ok(self.mention_imported(&node.cluster, &name, status).await);
         }
         let pull = NodePull { request: pull, architecture: self.architecture(node).await? };
         let mut updates = self.subscribe(&node.cluster, pull, &name, can_reuse)?;
@@ -274,14 +282,17 @@ impl ImageService {
             }
             return Ok(status);
         }
-        Ok(self.mention_imported(&name, status).await)
+        Ok(self.mention_imported(&node.cluster, &name, status).await)
     }
 
     /// Adds [`IMPORTED_HINT`] to a pull that has failed or may still fail on the node, if an image of that name is imported.
-    async fn mention_imported(&self, name: &Reference, status: PullStatus) -> PullStatus {
-        let (store, name) = (self.store.clone(), name.to_string());
-        let is_imported =
-            async { matches!(blocking(move || store.imported.find(&name, Architecture::NATIVE)).await, Ok(Some(_))) };
+    async fn mention_imported(&self, cluster: &str, name: &Reference, status: PullStatus) -> PullStatus {
+        let store = self.store.clone();
+        let name = name.to_string();
+        let owner = self.owner(cluster);
+        let is_imported = async {
+            matches!(blocking(move || store.imported.find(&name, Architecture::NATIVE, owner)).await, Ok(Some(_)))
+        };
         match status {
             PullStatus::Pending(_) | PullStatus::Pulled(_) => status,
             _ if !is_imported.await => status,
@@ -347,7 +358,7 @@ fn find_image(kept: &KeptImages, name: &str, architecture: Architecture) -> Resu
     if let Some(image) = kept.open(name, architecture).context("read the cluster's kept images")? {
         return Ok(Some(image));
     }
-    match (kept.store.imported.find(name, architecture)?, kept.grants().get(name)) {
+    match (kept.store.imported.find(name, architecture, kept.owner)?, kept.grants().get(name)) {
         (None, Some(repo_digest)) => {
             let found = kept.caches.iter().find_map(|cache| cache.find(&repo_digest, architecture).transpose());
             found.transpose().context("read the host's image cache")

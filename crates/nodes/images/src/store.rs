@@ -19,6 +19,7 @@ use serde::Serialize;
 
 use crate::CacheLimits;
 use cache::Cache;
+pub(crate) use imported::Owner;
 pub use imported::temporary::{Pins, Recovery, Unpinned};
 use imported::{Imported, Lifetime};
 

@@ -137,7 +137,7 @@ impl KeptImages {
             return Err(KeepError::Removed { pod: pod.to_owned(), image: name.to_owned() });
         }
         // No registry needs to know the digest of an imported image.
-        if self.store.imported.find(name, architecture).map_err(host_error)?.is_some() {
+        if self.store.imported.find(name, architecture, self.owner).map_err(host_error)?.is_some() {
             return Ok(None);
         }
         Ok(id.and_then(|id| digest_in_repository(id, name)).map(|id| Target { id, rootfs: None }))
@@ -150,7 +150,7 @@ impl KeptImages {
         id: Option<&str>,
         architecture: Architecture,
     ) -> Result<Option<Image>, Error> {
-        let mut candidates = vec![self.store.imported.find(name, architecture)?];
+        let mut candidates = vec![self.store.imported.find(name, architecture, self.owner)?];
         if let Some(repo_digest) = self.grants().get(name) {
             for cache in &self.caches {
                 candidates.push(cache.find(&repo_digest, architecture).context("read the host's image cache")?);

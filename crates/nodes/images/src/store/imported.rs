@@ -1,4 +1,5 @@
-//! Images that were imported from archives. Every cluster may use them, and they are never evicted.
+//! Images that were imported from archives. They are never evicted. Every cluster may use the permanent ones, and only
+//! the operator's clusters the temporary ones, which `deploy` has built from the operator's source.
 //!
 //! The directory holds `index.json` and one `<key>.erofs` per root file system. Writers lock the directory.
 //!
@@ -45,8 +46,15 @@ struct Index {
 pub(super) enum Lifetime {
     /// The image stays until the operator removes it.
     Permanent,
-    /// The image goes when nothing needs it.
+    /// The image goes when nothing needs it, and no account can use it.
     Temporary,
+}
+
+/// The owner of the cluster that asks for an image.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Owner {
+    Operator,
+    Account,
 }
 
 #[derive(Clone, Debug)]
@@ -61,10 +69,16 @@ impl Imported {
 
     /// Finds an image by full name, ID or `name@digest`. Like a registry, it returns the image of another architecture
     /// if the name has no other.
-    pub(crate) fn find(&self, name: &str, architecture: Architecture) -> Result<Option<PinnedImage>, Error> {
-        let found = self
-            .images()?
+    pub(crate) fn find(
+        &self,
+        name: &str,
+        architecture: Architecture,
+        owner: Owner,
+    ) -> Result<Option<PinnedImage>, Error> {
+        let Index { images, temporary, .. } = self.read_index()?;
+        let found = images
             .into_iter()
+            .filter(|(key, _)| owner == Owner::Operator || !temporary.contains(key))
             .filter(|(key, image)| parse_platform_key(key).0 == name || super::has_id_or_digest(name, image))
             .min_by_key(|(key, _)| parse_platform_key(key).1 != architecture);
         let Some((_, image)) = found else { return Ok(None) };

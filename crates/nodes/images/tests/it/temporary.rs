@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::SystemTime;
 
-use images::Pins;
+use images::{Pins, SharedPulls};
 
 use crate::fixtures::{docker_archive, layer};
 use crate::host::TestHost;
@@ -66,4 +66,17 @@ async fn a_removed_image_returns_only_with_its_file_and_is_temporary_again() {
     assert_eq!(fs::read(&host.files("imported", ".erofs")[0]).unwrap(), content);
     assert_eq!(host.store.unpinned_temporary().unwrap().len(), 1);
     assert!(host.attach("a", "localhost/app:1").await.is_some());
+}
+
+#[tokio::test]
+async fn an_account_gets_a_deployed_image_only_after_the_operator_has_imported_it() {
+    let accounts = SharedPulls::new(|cluster| cluster.split_once('-').map(|(_, account)| account));
+    let host = TestHost::new(&[]).with_shared_pulls(accounts);
+    import_temporary(&host, "localhost/app:1", "a");
+    let id = host.attach("web", "localhost/app:1").await.unwrap().id;
+    for name in ["localhost/app:1", id.as_str()] {
+        assert_eq!(host.attach("web-alice", name).await, None, "{name}");
+    }
+    host.import(&docker_archive(&["localhost/app:1"], &[&layer("a", 1)])).unwrap();
+    assert!(host.attach("web-alice", "localhost/app:1").await.is_some());
 }
