@@ -1,9 +1,12 @@
-//! Tells the image service which images the Pods of a node use, and for which architecture.
+//! Tells the image service which images the Pods of a node use, for which architecture, and which it can pull.
 
+use api::Cluster;
+use api::account::{cluster_name_of, workspace_of};
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use compute_api::{Architecture, CallingNode};
 use controller_runtime::{Client, ListOptions, encode};
+use image_registry::PullScope;
 use images::PodImages;
 use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;
@@ -71,6 +74,20 @@ impl PodImages for PodImageLister {
             Err(error) => return Err(ApiError::internal(error)),
         };
         Ok(Architecture::from_labels(labels.as_ref()))
+    }
+
+    async fn pull_scope(&self, node: &CallingNode) -> Result<PullScope, ApiError> {
+        let workspace = self.0.cluster(workspace_of(&node.cluster));
+        let clusters: Vec<Cluster> = match cluster_name_of(&node.cluster) {
+            Some(name) => Vec::from_iter(workspace.get::<Cluster>("", name).await.map_err(ApiError::internal)?),
+            None => workspace.list("", &ListOptions::default()).await.map_err(ApiError::internal)?,
+        };
+        let cluster = clusters.iter().find(|cluster| cluster.status.logical_cluster.as_ref() == Some(&node.cluster));
+        let cluster = cluster.ok_or_else(|| ApiError::internal("the node's cluster does not exist"))?;
+        if cluster.test_token().is_none() {
+            return Ok(PullScope::all());
+        }
+        Ok(PullScope::of_annotations(cluster.metadata.annotations.as_ref()))
     }
 }
 

@@ -77,6 +77,20 @@ impl Registries for AccountRegistries {
         references
             .map_err(|error| ErrorKind::ClusterUnavailable.with(format!("cannot find the images in use: {error}")))
     }
+
+    async fn images_of_cluster(&self, logical_cluster: &str) -> gateway::Result<Vec<String>> {
+        let hosts = self.hosts.clone();
+        let own_names = Arc::new(move |name: &str| match own_image_name(name, &hosts) {
+            Some(_) => vec![name.trim().to_owned()],
+            None => Vec::new(),
+        });
+        // With its account's ID, the search would add the images of the account's deleted clusters.
+        let scope = Scope::Account { id: logical_cluster, clusters: &[logical_cluster.to_owned()] };
+        match needed_images::find(&*self.store, &self.deleted, scope, own_names).await {
+            Ok(users) => Ok(users.into_keys().collect()),
+            Err(error) => Err(ErrorKind::ClusterUnavailable.with(format!("cannot find the cluster's images: {error}"))),
+        }
+    }
 }
 
 /// Starts the periodic cleanup, and returns the registries.

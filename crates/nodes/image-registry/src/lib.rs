@@ -9,12 +9,14 @@ mod blocking;
 mod description;
 mod index;
 mod manifest;
+mod pull_scope;
 mod quota;
 mod registry;
 mod retention;
 pub mod workloads;
 
 pub use index::Removal;
+pub use pull_scope::PullScope;
 pub use quota::{Quota, Storage};
 pub use registry::Recovery;
 pub use registry::Registry;

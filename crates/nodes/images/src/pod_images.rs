@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use api_values::status::ApiError;
 use async_trait::async_trait;
 use compute_api::{Architecture, CallingNode};
+use image_registry::PullScope;
 
 use crate::kept::KeptImages;
 use crate::store::full_name;
@@ -23,6 +24,12 @@ pub trait PodImages: Send + Sync + 'static {
     /// # Errors
     /// Becomes the response to the node's request.
     async fn architecture(&self, node: &CallingNode) -> Result<Architecture, ApiError>;
+
+    /// The images of its account's registry that the cluster of `node` can pull.
+    ///
+    /// # Errors
+    /// Becomes the response to the node's request.
+    async fn pull_scope(&self, node: &CallingNode) -> Result<PullScope, ApiError>;
 }
 
 /// Returns the full names of the `pod_images` that the full name `name` can stand for: itself, those that resolved to it

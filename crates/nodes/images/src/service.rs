@@ -44,6 +44,8 @@ const IMPORTED_HINT: &str = "`imagePullPolicy: Always`, the default for :latest,
 /// Why a node that cannot mount the host's images may be denied an image of its own account.
 const PULL_SECRET_HINT: &str =
     "it cannot mount the host's images, so it needs an image pull secret with a registry token";
+const PULL_SCOPE_REFUSAL: &str = "the token that has created this test cluster may not pull the image; use `cluster load`, \
+                                  or a token with --allow push";
 const STORAGE_LIMIT_HINT: &str = "the account's storage limit has no room for it either; delete a volume or an image, \
                                   run `cluster purge`, or add an image pull secret with a registry token";
 
@@ -202,6 +204,16 @@ impl ImageService {
         Ok(names)
     }
 
+    /// Whether the cluster can pull an image of its account's registry, which has these names in the Pods' specs.
+    async fn is_in_pull_scope(&self, node: &CallingNode, spec_names: &BTreeSet<String>) -> Result<bool, ApiError> {
+        let Some(pod_images) = &self.pod_images else { return Ok(true) };
+        let _permit = self.lookup_permit(node).await;
+        let scope = pod_images.pull_scope(node).await?;
+        Ok(spec_names
+            .iter()
+            .any(|name| Reference::parse(name, DEFAULT_REGISTRY).is_ok_and(|name| scope.contains(&name))))
+    }
+
     async fn architecture(&self, node: &CallingNode) -> Result<Architecture, ApiError> {
         let Some(pod_images) = &self.pod_images else { return Ok(Architecture::NATIVE) };
         let _permit = self.lookup_permit(node).await;
@@ -259,8 +271,11 @@ impl ImageService {
         if pull.credentials.len() > MAX_CREDENTIALS {
             return Err(ApiError::bad_request(format!("a pull may have at most {MAX_CREDENTIALS} credentials")));
         }
-        self.authorize(node, &name.to_string()).await?;
+        let spec_names = self.authorize(node, &name.to_string()).await?;
         let is_own_image = self.account_images(&node.cluster, &name).is_some();
+        if is_own_image && !pull.in_cluster && !self.is_in_pull_scope(node, &spec_names).await? {
+            return Ok(PullStatus::Failed(PULL_SCOPE_REFUSAL.to_owned()));
+        }
         if (options.direct && !is_own_image) || pull.in_cluster {
             let reason = is_own_image.then(|| PULL_SECRET_HINT.to_owned());
             let proxy = options.registries.proxy.clone().filter(|_| !pull.in_cluster);

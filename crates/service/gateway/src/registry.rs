@@ -7,6 +7,7 @@ pub(crate) mod defaults;
 pub(crate) mod images;
 pub(crate) mod loaded_images;
 pub(crate) mod pinning;
+pub(crate) mod pull_scope;
 pub(crate) mod tokens;
 
 use crate::auth::{Access, Caller};
@@ -53,6 +54,9 @@ pub trait Registries: Send + Sync + 'static {
 
     /// Lists the images of the account's registry that the workloads in any of its clusters name, also in stopped ones.
     async fn images_in_use(&self, account: &Account) -> Result<Vec<Reference>>;
+
+    /// Lists the names, with their host, by which the workloads of one cluster refer to its account's registry.
+    async fn images_of_cluster(&self, logical_cluster: &str) -> Result<Vec<String>>;
 }
 
 impl std::fmt::Debug for dyn Registries {

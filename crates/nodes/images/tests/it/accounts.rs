@@ -140,3 +140,13 @@ async fn an_account_starts_its_image_while_another_fills_the_cache() {
     overflow.remove_unused(Duration::ZERO).unwrap();
     assert!(!directory.join("bob").exists());
 }
+
+#[tokio::test]
+async fn a_test_cluster_gets_no_image_outside_its_scope() {
+    let host = with_accounts(TestHost::new(&[])).with_pods(&[IMAGE]);
+    let private = layer("private", 10);
+    push(&host, "alice", &private, Digest::of(&private), ARCHITECTURE).await;
+    host.pull("web-alice", IMAGE, &[]).await.unwrap();
+    assert_fails(host.pull("ci-alice", IMAGE, &[]).await, "may not pull the image");
+    assert_eq!(host.attach("ci-alice", IMAGE).await, None);
+}

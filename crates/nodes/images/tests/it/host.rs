@@ -12,6 +12,7 @@ use api_values::status::ApiError;
 use async_trait::async_trait;
 use compute_api::image_keeper::ImageKeeper;
 use compute_api::{Architecture, CallingNode, DiskAccess, DiskAttacher, DiskError, MachineId, NodeService};
+use image_registry::PullScope;
 use images::{CacheLimits, ImageService, Listed, Options, PodImages, Store};
 use node_api::disk::DiskAddress;
 use oci::RegistryAuth;
@@ -52,6 +53,11 @@ impl PodImages for FixedPodImages {
     /// The nodes of a cluster that is named after an architecture have that architecture.
     async fn architecture(&self, node: &CallingNode) -> Result<Architecture, ApiError> {
         Ok(node.cluster.parse().unwrap_or(Architecture::NATIVE))
+    }
+
+    /// A cluster whose name starts with `ci-` is a test cluster.
+    async fn pull_scope(&self, node: &CallingNode) -> Result<PullScope, ApiError> {
+        Ok(if node.cluster.starts_with("ci-") { PullScope::below("loaded/") } else { PullScope::all() })
     }
 }
 

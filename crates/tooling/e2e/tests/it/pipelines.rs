@@ -7,6 +7,7 @@ mod lifetimes;
 mod members;
 mod permissions;
 pub(crate) mod projects;
+mod pull_scope;
 mod registry;
 mod release_model;
 mod releases;

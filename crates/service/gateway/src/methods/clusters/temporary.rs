@@ -5,7 +5,7 @@ use crate::auth::Caller;
 use crate::cluster::{ClusterName, check_not_draining, name_of};
 use crate::methods::Call;
 use crate::permissions::test_clusters::DEFAULT_NAME_PREFIX;
-use crate::registry::loaded_images;
+use crate::registry::{loaded_images, pull_scope};
 use crate::transfers::{CopyOptions, output, transfers};
 use crate::{Error, ErrorKind, Result};
 use api::access::AccessMode;
@@ -15,6 +15,7 @@ use api::{API_VERSION, Cluster};
 use controller_runtime::{DeleteOptions, Patch};
 use data_encoding::HEXLOWER;
 use deploy::isolation;
+use image_registry::PullScope;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -68,6 +69,8 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     let expires_at = Timestamp::now() + SignedDuration::from_secs(expires_after_seconds.into());
     let mut annotations = BTreeMap::from([(EXPIRES_AT_ANNOTATION.to_owned(), format!("{expires_at:.0}"))]);
     if let Some(token) = caller.token() {
+        let scope = pull_scope::of_test_cluster(&caller, source.as_ref()).await?;
+        annotations.insert(PullScope::ANNOTATION.to_owned(), scope.to_string());
         let _lock = caller.gateway.lock_account(&caller.account.did).await;
         // A revocation may have finished while this call waited.
         caller.revalidate().await?;
