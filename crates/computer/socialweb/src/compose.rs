@@ -11,6 +11,7 @@ mod model;
 mod mounts;
 mod ports;
 mod program;
+mod references;
 #[cfg(test)]
 pub(crate) mod tests;
 mod translate;
@@ -125,13 +126,23 @@ pub(crate) fn read(
     let file = select_file(&compose, &path, &mut findings)?;
     let document = compose.read(file.as_deref(), name, &mut findings)?;
     let definitions = document.secrets.values().chain(document.configs.values());
-    let names: Vec<&str> = definitions.filter_map(|definition| definition.environment.as_deref()).collect();
+    let mut names: Vec<&str> = definitions.filter_map(|definition| definition.environment.as_deref()).collect();
+    let written = compose.read_as_written(file.as_deref(), name);
+    let text = match (&written, &file) {
+        (Some(written), _) => written.to_string(),
+        (None, Some(file)) => std::fs::read_to_string(file)?,
+        (None, None) => String::new(),
+    };
+    let referenced = references::names_in(&text);
+    names.extend(referenced.iter().map(String::as_str));
+    let variables = compose.variables(&names)?;
     let input = translate::Input {
         document: &document,
-        written: compose.read_as_written(file.as_deref(), name).unwrap_or_default(),
+        written: written.unwrap_or_default(),
+        referenced,
         directory,
         files: &files::HostFiles::new(directory),
-        variables: compose.variables(&names)?,
+        variables,
         architecture,
     };
     translate::translate(&input, findings)

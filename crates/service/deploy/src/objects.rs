@@ -11,7 +11,7 @@ mod volumes;
 pub(crate) use arguments::ARGUMENT_KEY_PREFIX;
 pub(crate) use image_volumes::{mount_volumes, reported_volumes};
 pub(crate) use network::{has_url, http_port, main_port, remove_ingress_port};
-pub(crate) use project::{IMAGE_ANNOTATION, PROJECT_LABEL};
+pub(crate) use project::{GIVEN_VARIABLES_ANNOTATION, IMAGE_ANNOTATION, PROJECT_LABEL};
 pub(crate) use volumes::{
     JOINING_CPU_MILLIS, JOINING_MEMORY_MIB, claim_name, has_claims, keep_volumes, persistent_mounts, short_hash,
     volume_warnings,

@@ -3,7 +3,7 @@
 use super::binds::Binds;
 use super::files::Files;
 use super::model::{self, Document, strings};
-use super::{Findings, Translation, builds, interpolation, keys, mounts, ports};
+use super::{Findings, Translation, builds, interpolation, keys, mounts, ports, references};
 use crate::arguments::units;
 use anyhow::{Context, Result, anyhow};
 use apimachinery::validation::dns1123_label;
@@ -20,10 +20,12 @@ pub(super) struct Input<'a> {
     pub(super) document: &'a Document,
     /// The document without interpolation, or null if that is unknown.
     pub(super) written: Value,
+    /// The names of the variables that the file refers to.
+    pub(super) referenced: BTreeSet<String>,
     /// The project's directory, as an absolute path.
     pub(super) directory: &'a Path,
     pub(super) files: &'a dyn Files,
-    /// The variables from which secrets and configs take their content.
+    /// The values of those variables, and of the ones from which secrets and configs take their content.
     pub(super) variables: BTreeMap<String, String>,
     pub(super) architecture: Option<Architecture>,
 }
@@ -134,9 +136,12 @@ fn translate_service(input: &Input, name: &str, source: &model::Service, finding
         ..Service::default()
     };
     set_commands(source, &mut service, findings);
-    service.secret_words = interpolation::secret_words(&service, &input.written["services"][name]);
+    let written = &input.written["services"][name];
+    service.secret_words = interpolation::secret_words(&service, written);
     set_privileges(source, &mut service, findings);
     set_network(source, &mut service, findings);
+    references::record(input, written, &mut service);
+    references::check_visible_fields(input, written, &service, findings);
     service.aliases = aliases(input, name, source);
     service.aliases.remove(&service.name);
     for (variable, address) in &source.extension.url_variables {

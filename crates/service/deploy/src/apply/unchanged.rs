@@ -1,7 +1,7 @@
 //! Compares a Pod template that the API server has stored with one that a run has edited.
 
 use super::SOURCE_ANNOTATION;
-use crate::objects::{DEPLOYED_AT_ANNOTATION, IMAGE_ANNOTATION};
+use crate::objects::{DEPLOYED_AT_ANNOTATION, GIVEN_VARIABLES_ANNOTATION, IMAGE_ANNOTATION};
 use crate::text;
 use apimachinery::quantity::Quantity;
 use serde_json::Value;
@@ -14,7 +14,7 @@ pub(super) fn is_same_template(one: &Value, other: &Value) -> bool {
 /// Returns null for a field that has the API server's default, or no effect on a Pod.
 fn normalize(field: &str, value: &Value) -> Value {
     let is_default = match field {
-        DEPLOYED_AT_ANNOTATION | IMAGE_ANNOTATION | SOURCE_ANNOTATION => true,
+        DEPLOYED_AT_ANNOTATION | GIVEN_VARIABLES_ANNOTATION | IMAGE_ANNOTATION | SOURCE_ANNOTATION => true,
         "successThreshold" | "timeoutSeconds" => value == 1,
         "failureThreshold" => value == 3,
         "defaultMode" => value == 0o644,

@@ -92,6 +92,13 @@ pub(super) fn hide(template: &mut Value, values: &mut Values, settings: &Setting
     }
     let containers = elements(&template["spec"]["containers"]);
     let Some(index) = containers.iter().position(|container| container["name"] == CONTAINER) else { return Ok(()) };
+    let query = settings.health_path.as_deref().and_then(|path| path.split_once('?')).map_or("", |(_, query)| query);
+    if hider.secret_values.iter().any(|value| query.contains(value.as_str())) {
+        return Err(Error::Invalid(
+            "the health path has the value of a secret, and viewers can read it; request it in a health command"
+                .to_owned(),
+        ));
+    }
     let container = &mut template["spec"]["containers"][index];
     for (field, pointer) in
         [(Field::Command, "/command"), (Field::Args, "/args"), (Field::Check, "/readinessProbe/exec/command")]
@@ -142,6 +149,16 @@ fn store(container: &mut Value, values: &mut Values, variables: &BTreeMap<String
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_health_path_with_a_secret_is_refused() {
+        let mut template = json!({"spec": {"containers": [{"name": CONTAINER}]}});
+        let mut values = Values::from_iter([("TOKEN".to_owned(), json!(BASE64.encode(b"status")))]);
+        for (path, is_accepted) in [("/status?full=1", true), ("/up?token=status", false)] {
+            let settings = Settings { health_path: Some(path.to_owned()), ..Settings::default() };
+            assert_eq!(hide(&mut template, &mut values, &settings).is_ok(), is_accepted, "{path}");
+        }
+    }
 
     #[test]
     fn a_manifest_does_not_start_without_its_hidden_words() {

@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 const MAX_ALIAS_BYTES: usize = 200;
+const MAX_GIVEN_NAME_BYTES: usize = 32 << 10;
 const MAX_LIST_ITEMS: usize = 64;
 const MAX_IMAGE_BYTES: usize = 32 << 10;
 
@@ -287,6 +288,9 @@ fn validate(project: &Project, service: &Service) -> Result<(), Error> {
     })?;
     require(service.variables.keys().all(|name| !name.starts_with('.')), || {
         "the name of a variable cannot start with a dot".to_owned()
+    })?;
+    require(service.given_variables.iter().map(String::len).sum::<usize>() <= MAX_GIVEN_NAME_BYTES, || {
+        format!("the names of the variables that it refers to must have at most {} KiB", MAX_GIVEN_NAME_BYTES >> 10)
     })?;
     command::check_words(&service.entrypoint)?;
     command::check_words(&service.arguments)?;

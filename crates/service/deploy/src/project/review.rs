@@ -2,7 +2,7 @@
 
 use super::Plan;
 use crate::apply::Update;
-use crate::objects::{Kind, PROJECT_LABEL, persistent_mounts};
+use crate::objects::{GIVEN_VARIABLES_ANNOTATION, Kind, PROJECT_LABEL, annotation, persistent_mounts};
 use crate::{Error, command, name_of, text};
 use api::Cluster;
 use serde_json::Value;
@@ -82,7 +82,37 @@ pub(super) fn check(
             )));
         }
     }
+    check_unset_variables(update, cluster)?;
     check_new_claims(update, updates, removed, cluster)
+}
+
+/// Refuses a default, as in `${NAME:-}`, in place of a deployed value. A checkout without `.env` has only the defaults.
+fn check_unset_variables(update: &Update<'_>, cluster: &Cluster) -> Result<(), Error> {
+    let Some(service) = &update.settings.service else { return Ok(()) };
+    // The source of a preview keeps its values.
+    if cluster.metadata.uid.is_none() || update.draft().is_some_and(|draft| draft.submission.replaces_source) {
+        return Ok(());
+    }
+    let given = annotation(&update.before(Kind::Deployment)["spec"]["template"], GIVEN_VARIABLES_ANNOTATION);
+    let is_empty = |secret: &Value, key: &str| text(&secret["data"][key]).is_empty();
+    // A deleted service and a release of version 0.1.5 have only their values.
+    let is_emptied =
+        |key: &str| !is_empty(update.before(Kind::Secret), key) && is_empty(update.after(Kind::Secret), key);
+    let mut lost = Vec::new();
+    for (variable, keys) in &service.unset_variables {
+        if given.split_terminator(',').any(|name| name == variable) || keys.iter().any(|key| is_emptied(key)) {
+            lost.push(variable.as_str());
+        }
+    }
+    if lost.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Conflict(format!(
+        "{} would lose a deployed value, because this run lacks {:.512}; set each in .env or the environment. To remove \
+         a value, set its variable to the empty string for one run",
+        service.name,
+        lost.join(", ")
+    )))
 }
 
 /// Refuses an empty volume in place of one with data. A database would start, and the run would work.

@@ -8,6 +8,7 @@ mod members;
 mod permissions;
 pub(crate) mod projects;
 mod pull_scope;
+mod redeploys;
 mod registry;
 mod release_model;
 mod releases;

@@ -1,0 +1,29 @@
+//! A later run or a rollback loses nothing, although its variables, its claims or its URL have changed.
+
+use super::projects::write_project;
+use super::{SHOP_SCRIPT, deploy_script, site};
+use crate::remote_cli::Fixture;
+use anyhow::{Result, ensure};
+use e2e::ingress::LISTEN_FLAG;
+use e2e::{IMAGE, Mode};
+use serde_json::json;
+
+#[test]
+fn an_unset_variable_does_not_replace_a_deployed_value_with_its_default() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    let worker = json!({
+        "image": IMAGE,
+        "command": ["sleep", "infinity"],
+        "environment": {"MAIL": "${MAIL_:-}", "DATABASE": "user:${PASSWORD_:-dev}@db", "LOG": "${LOG_:-info}"},
+        "x-socialweb": {"image_volumes": []},
+    });
+    write_project(&cli.home().join("shop"), &json!({"services": {"worker": worker}}), "")?;
+    let deploy = |variables: &[(&str, &str)]| cli.run_with_env("deploy ./shop --no-wait", variables);
+    deploy(&[("MAIL_", "a"), ("PASSWORD_", "b")])?.ok()?;
+    deploy(&[])?.expect_error("worker would lose a deployed value, because this run lacks MAIL_, PASSWORD_;")?;
+    deploy(&[("MAIL_", ""), ("PASSWORD_", "b")])?.ok()?;
+    deploy(&[("PASSWORD_", "b")])?.ok()?;
+    cli.output("cluster delete shop")?;
+    fixture.gateway.env.teardown()
+}
