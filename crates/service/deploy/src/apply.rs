@@ -11,7 +11,7 @@ pub(crate) use update::Update;
 
 use crate::cluster_settings::is_preview;
 use crate::objects::{self, Kind, Objects};
-use crate::{Error, NAMESPACE, Settings, name_of, private_urls, text, urls};
+use crate::{Error, NAMESPACE, Settings, claims, name_of, private_urls, text, urls};
 use api::Cluster;
 use controller_runtime::{Client, ClientError};
 use jiff::Timestamp;
@@ -215,4 +215,16 @@ pub(crate) async fn read(client: &Client, settings: &Settings) -> Result<Objects
         }
     }
     Ok(current)
+}
+
+/// Like [`read`], after a short wait for the objects that an earlier `app delete` has begun to delete.
+async fn read_after_deletion(client: &Client, settings: &Settings) -> Result<Objects, ClientError> {
+    let deadline = tokio::time::Instant::now() + claims::DELETION_TIMEOUT;
+    loop {
+        let current = read(client, settings).await?;
+        if !current.values().any(objects::is_terminating) || tokio::time::Instant::now() >= deadline {
+            return Ok(current);
+        }
+        tokio::time::sleep(claims::POLL_INTERVAL).await;
+    }
 }

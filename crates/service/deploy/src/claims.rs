@@ -1,7 +1,7 @@
 //! Waits for the volumes of a deployment before its Pods change. A release with a volume stops the old Pods first, so a
 //! claim that is never bound would take the site down.
 
-use crate::objects::Kind;
+use crate::objects::{Kind, is_terminating};
 use crate::{Error, NAMESPACE, elements, text};
 use controller_runtime::{Client, ClientError, DeleteOptions, encode};
 use serde_json::Value;
@@ -10,7 +10,9 @@ use tokio::time::Instant;
 
 /// A claim that is neither bound nor refused after this time may be waiting for its first Pod.
 const PROVISIONING_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A claim outlasts its deletion until its last Pod has ended. This is shorter than a client's timeout.
+pub(crate) const DELETION_TIMEOUT: Duration = Duration::from_secs(8);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Creates the claims one by one, and waits until each is bound. A refused claim is deleted again.
 pub(crate) async fn create(client: &Client, claims: &[&Value]) -> Result<(), Error> {
@@ -24,6 +26,23 @@ pub(crate) async fn create(client: &Client, claims: &[&Value]) -> Result<(), Err
         }
     }
     Ok(())
+}
+
+/// Creates a claim unless it exists. It first waits for the end of one that is being deleted, which no Pod could mount.
+pub(crate) async fn ensure(client: &Client, claim: &Value) -> Result<(), Error> {
+    let api = client.dynamic(Kind::PersistentVolumeClaim.api_kind());
+    let deadline = Instant::now() + DELETION_TIMEOUT;
+    while let Some(existing) = api.get(NAMESPACE, name_of(claim)).await? {
+        if !is_terminating(&existing) {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            let name = name_of(claim);
+            return Err(Error::Conflict(format!("the claim {name} is being deleted; deploy again when it is gone")));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    create(client, &[claim]).await
 }
 
 /// Returns the cause if the claim is refused.

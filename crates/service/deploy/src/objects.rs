@@ -224,10 +224,14 @@ pub(crate) fn is_managed(object: &Value) -> bool {
     object["metadata"]["labels"][MANAGED_BY_LABEL] == MANAGER
 }
 
+pub(crate) fn is_terminating(object: &Value) -> bool {
+    !object["metadata"]["deletionTimestamp"].is_null()
+}
+
 pub(crate) fn check_editable<'a>(kind: Kind, name: &str, object: &'a Value) -> Result<&'a Value, Error> {
     let problem = if !is_managed(object) {
         "exists, and `deploy` did not create it; choose another name or another cluster"
-    } else if !object["metadata"]["deletionTimestamp"].is_null() {
+    } else if is_terminating(object) {
         "is being deleted; try again when it is gone"
     } else {
         return Ok(object);

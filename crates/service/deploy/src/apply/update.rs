@@ -2,7 +2,7 @@
 
 use super::base::Base;
 use super::unchanged::is_same_template;
-use super::{other_apps, read};
+use super::{other_apps, read, read_after_deletion};
 use crate::objects::{self, Kind, Objects};
 use crate::releases::{Draft, History};
 use crate::remains::Remains;
@@ -37,7 +37,7 @@ impl<'a> Update<'a> {
         let mut remains = Remains::default();
         let mut completed = settings.clone();
         if let Some(client) = client {
-            current = read(client, settings).await?;
+            current = read_after_deletion(client, settings).await?;
             if settings.service.is_none() && !current.contains_key(&(Kind::Deployment, settings.name.clone())) {
                 remains = Remains::read(client, &settings.name).await?;
                 remains.add_volumes(&mut completed);

@@ -4,7 +4,7 @@ use super::{Pass, is_refusal};
 use crate::objects::{self, Kind, deployed_at, template_deployed_at};
 use crate::releases::{Findings, SUBMISSION_ANNOTATION, Submission, pause};
 use crate::rollout::is_active;
-use crate::{Error, NAMESPACE, Outcome, Step, claims, command, text};
+use crate::{Error, NAMESPACE, Outcome, Step, claims, command};
 use serde_json::{Value, json};
 
 impl Pass<'_> {
@@ -46,11 +46,8 @@ impl Pass<'_> {
 
     async fn mount(&self, paths: &[String]) -> Result<(), Error> {
         let mut deployment = self.deployment.clone();
-        let api = self.client.dynamic(Kind::PersistentVolumeClaim.api_kind());
         for claim in objects::mount_volumes(&mut deployment, paths)? {
-            if api.get_summary(NAMESPACE, text(&claim["metadata"]["name"])).await?.is_none() {
-                claims::create(self.client, &[&claim]).await?;
-            }
+            claims::ensure(self.client, &claim).await?;
         }
         // The run keeps its time, so its client goes on waiting for it.
         if let Some(trial) = self.history.trial() {

@@ -27,3 +27,30 @@ fn an_unset_variable_does_not_replace_a_deployed_value_with_its_default() -> Res
     cli.output("cluster delete shop")?;
     fixture.gateway.env.teardown()
 }
+
+#[test]
+fn a_run_after_the_deletion_of_its_volumes_mounts_no_terminating_claim() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    fixture.gateway.env.simulator()?.declare_volume("registry.test/db:1", "/data");
+    let deploy = |row: &str| {
+        deploy_script(cli, &format!("registry.test/db:1 --from registry --port 80 --env ROW={row}"), SHOP_SCRIPT)
+    };
+    deploy("first")?.ok()?;
+    let kubectl = cli.kubectl("kubeconfig", "db")?;
+    let claim = kubectl.output(&["get", "persistentvolumeclaims", "--output=name"])?;
+    let set_finalizers = |names: &[&str]| {
+        let patch = json!({"metadata": {"finalizers": names}}).to_string();
+        kubectl.output(&["patch", claim.trim(), "--type=merge", "--patch", &patch])
+    };
+    set_finalizers(&["example.test/hold"])?;
+    cli.output("app delete db --delete-volumes")?;
+    let run = deploy("second")?;
+    ensure!(!run.status.success() && run.errors.contains("is being deleted; deploy again"), "{run:?}");
+
+    set_finalizers(&[])?;
+    cli.output("app delete db --delete-volumes")?;
+    site(&deploy("third")?.ok()?)?.expect("/", 200, "third\n")?;
+    cli.output("cluster delete db")?;
+    fixture.gateway.env.teardown()
+}
