@@ -4,7 +4,7 @@ use crate::cluster_settings::is_preview;
 use crate::objects::{self, Kind, deployed_at};
 use crate::releases::{Draft, History, Origin, Record, Release, Submission, check_timeout};
 use crate::secrets::{self, Secrets, Values};
-use crate::{Error, NAMESPACE, Outcome, check_name};
+use crate::{Error, NAMESPACE, Outcome, check_name, urls};
 use api::Cluster;
 use controller_runtime::Client;
 use jiff::Timestamp;
@@ -114,6 +114,9 @@ impl Rollback {
         let mut template = target.template.clone();
         objects::pin_image(&mut template, target.findings.digest.as_deref());
         secrets::refer_to_shared(&mut template, name);
+        // With an outdated URL, the controller would replace this release at once.
+        let urls = urls::read(client, cluster, &template).await?;
+        urls::set_values(&mut template, &urls);
         objects::keep_volumes(&deployment["spec"]["template"], &mut template);
         objects::replace_template(&mut deployment, template);
         let now = Timestamp::now();

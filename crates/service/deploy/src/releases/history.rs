@@ -158,10 +158,18 @@ impl History {
         current
     }
 
-    /// The last release that has worked, apart from the current one and its repetitions.
+    /// The last release that has worked, apart from the current one and its repetitions. The server's release for a changed
+    /// URL is a repetition too.
     pub(crate) fn previous(&self) -> Option<&Record> {
-        let current = self.current();
-        let is_other = |record: &Record| record.original_number() != current.original_number();
+        let is_url_change = |record: &Record| record.description.origin == Origin::UrlChange;
+        let mut current = self.current();
+        if is_url_change(current) {
+            let repeated =
+                self.records.iter().find(|record| record.outcome == Outcome::Worked && !is_url_change(record));
+            current = repeated.unwrap_or(current);
+        }
+        let is_other =
+            |record: &Record| !is_url_change(record) && record.original_number() != current.original_number();
         self.records.iter().find(|record| record.outcome == Outcome::Worked && is_other(record))
     }
 

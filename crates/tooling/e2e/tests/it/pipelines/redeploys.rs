@@ -5,7 +5,7 @@ use super::{SHOP_SCRIPT, deploy_script, site};
 use crate::remote_cli::Fixture;
 use anyhow::{Result, ensure};
 use e2e::ingress::LISTEN_FLAG;
-use e2e::{IMAGE, Mode};
+use e2e::{IMAGE, Mode, WAIT_TIMEOUT, until};
 use serde_json::json;
 
 #[test]
@@ -52,5 +52,27 @@ fn a_run_after_the_deletion_of_its_volumes_mounts_no_terminating_claim() -> Resu
     cli.output("app delete db --delete-volumes")?;
     site(&deploy("third")?.ok()?)?.expect("/", 200, "third\n")?;
     cli.output("cluster delete db")?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn a_rollback_after_a_change_of_the_url_returns_to_the_earlier_run_with_the_new_url() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    let script = "mkdir /www; echo V=$V $URL > /www/index.html; httpd -f -p $PORT -h /www";
+    for version in [1, 2] {
+        deploy_script(cli, &format!("{IMAGE} --name shop --port 80 --url-env URL --env V={version}"), script)?.ok()?;
+    }
+    cli.output("cluster fork shop moved --access public")?;
+    until("the release with the new URL", WAIT_TIMEOUT, || {
+        let releases = cli.json("app get shop --cluster moved")?["releases"].take();
+        Ok(releases.as_array().is_some_and(|releases| releases.len() == 3) && releases[0]["outcome"] == "Worked")
+    })?;
+    cli.output("app rollback shop --cluster moved")?;
+    let url = e2e::gateway::string(&cli.json("app get shop --cluster moved")?["url"])?;
+    site(&url)?.expect("/", 200, &format!("V=1 {url}"))?;
+    for cluster in ["moved", "shop"] {
+        cli.output(&format!("cluster delete {cluster}"))?;
+    }
     fixture.gateway.env.teardown()
 }
