@@ -7,6 +7,7 @@
 //! A node can pull and attach only the images of its own Pods.
 
 pub(crate) mod keeper;
+mod stale_users;
 
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
@@ -232,19 +233,31 @@ impl ImageService {
         let spec_names = self.authorize(node, &name).await?;
         let architecture = self.architecture(node).await?;
         let kept = self.kept(&node.cluster);
+        let attachments = kept.attachments();
         let found = blocking(move || {
             let Some(pinned) = find_image(&kept, &name, architecture)? else { return Ok(None) };
-            for spec_name in &spec_names {
+            let is_imported = pinned.path == kept.store.imported.rootfs_path(&pinned.image.rootfs);
+            let can_be_pulled = !is_imported && kept.entries().unwrap_or_default().iter().all(|entry| entry.id != name);
+            Ok(Some((pinned, can_be_pulled)))
+        });
+        let internal = |error: Error| ApiError::internal(error_message(&error));
+        let Some((mut pinned, can_be_pulled)) = found.await.map_err(internal)? else { return Ok(None) };
+        let is_user_known =
+            self.correct_user(&node.cluster, &mut pinned.image, architecture).await.map_err(internal)?;
+        if !is_user_known && can_be_pulled {
+            return Ok(None);
+        }
+        let image = pinned.image.clone();
+        let recorded = blocking(move || {
+            for name in &spec_names {
                 // Images must start on a full disk too.
-                if let Err(error) = kept.attachments().insert(spec_name, &pinned.image, architecture) {
+                if let Err(error) = attachments.insert(name, &image, architecture) {
                     tracing::warn!(image = name.as_str(), %error, "cannot record an attached image");
                 }
             }
-            Ok(Some(pinned))
+            Ok(())
         });
-        let Some(pinned) = found.await.map_err(|error| ApiError::internal(error_message(&error)))? else {
-            return Ok(None);
-        };
+        recorded.await.map_err(internal)?;
         let disk = self.disks.attach(&node.machine, &pinned.path, DiskAccess::ReadOnly).await;
         let disk = disk.map_err(|error| ApiError::unavailable(format!("cannot attach the image: {error}")))?;
         Ok(Some(Attached { image: pinned.image, disk }))

@@ -72,10 +72,15 @@ impl Cache {
         repo_digest: &str,
         architecture: Architecture,
     ) -> io::Result<Option<PinnedImage>> {
-        if read_record(&self.record_path(repo_digest, architecture)).is_some_and(|record| !record.is_reliable()) {
+        if self.is_stale(repo_digest, architecture) {
             return Ok(None);
         }
         self.find(repo_digest, architecture)
+    }
+
+    /// Whether the cache has an image whose user an earlier parser may have missed.
+    pub(crate) fn is_stale(&self, repo_digest: &str, architecture: Architecture) -> bool {
+        read_record(&self.record_path(repo_digest, architecture)).is_some_and(|record| !record.is_reliable())
     }
 
     /// Returns a pulled image unless part of it was evicted.
@@ -99,8 +104,15 @@ impl Cache {
     ) -> Result<(), Error> {
         let path = self.record_path(image.repo_digest.as_deref().unwrap_or_default(), architecture);
         let new_record = Record { image, architecture, names: BTreeSet::new(), layers, parser_version: PARSER_VERSION };
-        let mut record = read_record(&path).filter(Record::is_reliable).unwrap_or(new_record);
-        if record.names.len() >= MAX_NAMES_PER_IMAGE || !record.names.insert(name) {
+        let existing = read_record(&path);
+        let is_stored = existing.as_ref().is_some_and(Record::is_reliable);
+        let mut record = match existing {
+            Some(record) if is_stored => record,
+            Some(stale) => Record { names: stale.names, ..new_record },
+            None => new_record,
+        };
+        let has_new_name = record.names.len() < MAX_NAMES_PER_IMAGE && record.names.insert(name);
+        if is_stored && !has_new_name {
             return Ok(());
         }
         let content = serde_json::to_vec(&record).context(WRITE_CONTEXT)?;

@@ -58,7 +58,7 @@ async fn a_cached_image_whose_user_an_earlier_release_has_missed_is_read_again()
     record["image"]["config"]["User"] = "".into();
     std::fs::write(&path, record.to_string()).unwrap();
 
-    assert!(host.attach("a", &name).await.is_some(), "a Pod that used to start needs no registry");
-    host.pull("a", &name, &[]).await.unwrap();
+    // The Pod keeps its image, although the tag has moved.
+    registry.push("app", &[&crate::fixtures::layer("b", 1)]);
     assert_eq!(host.attach("a", &name).await.unwrap().config.user, "1000");
 }
