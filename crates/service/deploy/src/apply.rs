@@ -67,11 +67,6 @@ impl Deployed {
         self.objects.iter().find(|object| object["kind"] == "Deployment").map_or("", objects::deployed_at)
     }
 
-    /// Whether the server has private URLs, the volumes of images, and the check of an inferred name.
-    pub fn has_safe_defaults(&self) -> bool {
-        self.settings_version >= SETTINGS_VERSION
-    }
-
     fn new(cluster: &Cluster, settings: &Settings, desired: Objects) -> Self {
         let ingress = desired.get(&(Kind::Ingress, settings.name.clone()));
         let deployment = desired.get(&(Kind::Deployment, settings.name.clone())).unwrap_or(&Value::Null);

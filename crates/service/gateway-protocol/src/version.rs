@@ -18,6 +18,8 @@ pub const PROBE_QUERY: &str = "getAccessPolicy";
 
 /// The version of the oldest supported client and server.
 const OLDEST_SUPPORTED: Version = Version([0, 1, 4]);
+/// The first version that has private URLs, keeps the volumes of images, and refuses to replace another app.
+const OLDEST_FOR_DEPLOY: Version = Version([0, 2, 0]);
 /// Both `socialweb` and `socialweb-computer` send it.
 const USER_AGENT_PREFIX: &str = "socialweb-computer/";
 
@@ -50,6 +52,11 @@ impl fmt::Display for Version {
 /// Whether only a probe can show that a server which states this version is supported.
 pub fn needs_probe(stated: Option<Version>) -> bool {
     stated.is_none_or(|version| version <= OLDEST_SUPPORTED)
+}
+
+/// Whether a gateway that states this version has the protections of `deploy`. An older one would ignore them.
+pub fn supports_deploy(stated: Option<Version>) -> bool {
+    stated.is_some_and(|version| version >= OLDEST_FOR_DEPLOY)
 }
 
 /// Returns the message for a gateway or a local server that is too old for this client.

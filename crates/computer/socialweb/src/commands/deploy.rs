@@ -22,10 +22,10 @@ use crate::paths::Paths;
 use crate::program::PROGRAM;
 use crate::remote::printable;
 use anyhow::{Context, Result, bail, ensure};
-use api::access::AccessMode;
 use apimachinery::parse::yaml;
 use apimachinery::validation::dns1123_label;
 use deploy::{ClusterSettings, Deployed, HealthCheck, Settings};
+use gateway_protocol::version::{self, Version};
 use serde_json::{Value, json};
 use source::Source;
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     }
     let mut settings = settings(&options, &source)?;
     let cluster = options.cluster.clone().unwrap_or_else(|| settings.name.clone());
-    let backend = connect_to_target(paths, options.local, &options.remote, None).await?;
+    let backend = connect(paths, &options).await?;
     settings.image = source.preview_reference(&backend, &settings.name);
     settings.validate()?;
     check_cluster_name(&cluster)?;
@@ -75,9 +75,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
         output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests)?;
         return Ok(ExitCode::SUCCESS);
     }
-    // A mistake in the settings should not cost an upload, and an older gateway ignores some of them.
-    if source.is_uploaded() || matches!(target.backend, Backend::Gateway(_)) {
-        check_defaults(&settings, &target.deploy(paths, Run { dry_run: true, ..run }).await?)?;
+    // A mistake in the settings should not cost an upload.
+    if source.is_uploaded() {
+        target.deploy(paths, Run { dry_run: true, ..run }).await?;
     }
     settings.image = source.upload(paths, &target.backend, &settings.name, options.architecture).await?;
     let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
@@ -110,20 +110,14 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     Ok(ExitCode::SUCCESS)
 }
 
-/// Refuses a private URL that the server would publish, and names the protections that it lacks.
-fn check_defaults(settings: &Settings, preview: &Deployed) -> Result<()> {
-    if preview.has_safe_defaults() {
-        return Ok(());
+/// Connects to the server, and refuses a gateway that would ignore the protections of a run.
+async fn connect(paths: &Paths, options: &DeployOptions) -> Result<Backend> {
+    let backend = connect_to_target(paths, options.local, &options.remote, None).await?;
+    if let Backend::Gateway(session) = &backend {
+        let (_, stated) = session.describe().await?;
+        ensure!(version::supports_deploy(stated), version::server_too_old(Version::current()));
     }
-    ensure!(
-        settings.url_access != Some(AccessMode::Private),
-        "the gateway is too old for --url-access; ask its operator to upgrade it"
-    );
-    eprintln!(
-        "warning: this gateway makes each URL of a public cluster public, keeps no VOLUME without --volume, and lets any \
-         image replace an app; ask its operator to upgrade it"
-    );
-    Ok(())
+    Ok(backend)
 }
 
 /// A private cluster has its own note.

@@ -92,6 +92,8 @@ fn a_client_writes_to_a_gateway_of_0_1_4_only_if_it_has_private_clusters() -> Re
     stub.take_calls();
     stub.cli.output("registry remove web:1")?;
     assert_eq!(stub.take_calls(), ["getAccessPolicy", "deleteImage"]);
+    stub.cli.run("deploy web:1 --from registry --port 80")?.expect_error("the server is too old for this client")?;
+    ensure!(stub.take_calls().iter().all(|method| method.starts_with("get")));
 
     stub.has_private_clusters.store(false, Ordering::SeqCst);
     for command in [

@@ -161,7 +161,8 @@ pub(super) async fn restore(
     if is_in_place {
         return output.print(&restored, || summary);
     }
-    if let Some(url) = restored.cluster.status.ingress_url.as_ref().filter(|_| restored.cluster.is_copy()) {
+    let is_copy = restored.cluster.is_copy();
+    if is_copy && let Some(url) = &restored.cluster.status.ingress_url {
         eprintln!(
             "note: the copy has the new subdomain {}; a restore with --in-place keeps the former one",
             printable(url)

@@ -6,7 +6,6 @@ use super::target::Target;
 use super::{check_cluster_name, cluster_settings, images, local_user, report_cluster, to_yaml};
 use crate::arguments::deploy::DeployOptions;
 use crate::commands::cluster::access::print_visit_note;
-use crate::commands::cluster::connect_to_target;
 use crate::compose;
 use crate::output::Format;
 use crate::paths::Paths;
@@ -25,7 +24,7 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
     Plan::new(&translation.project)?;
     let cluster = options.cluster.clone().unwrap_or_else(|| translation.project.name.clone());
     check_cluster_name(&cluster)?;
-    let target = Target::new(connect_to_target(paths, options.local, &options.remote, None).await?, cluster);
+    let target = Target::new(super::connect(paths, options).await?, cluster);
     let mut cluster_settings = cluster_settings(options);
     cluster_settings.origin = Some(super::origin::find(file, &translation.project.name, options)?);
     // A mistake should not cost a build, and an image that is deployed needs no upload.
