@@ -1,7 +1,8 @@
 //! Decides whether a visitor of a private cluster still has access.
 //!
 //! The settings come from the cached Cluster objects, and a visitor's ticket names a *subject*: a share link, a header
-//! secret, or a session of the gateway. Only the check of a session reads the store, once per recheck interval.
+//! secret, or a session of the gateway. Only the check of a session, or of the member who has created a link or a
+//! secret, reads the store, once per recheck interval.
 
 pub(crate) mod cookies;
 pub(crate) mod headers;
@@ -41,6 +42,9 @@ pub trait Visitors: Debug + Send + Sync + 'static {
 
     /// Returns the visitor, if a session of the gateway has access to `cluster`.
     async fn check_session(&self, cluster: &Cluster, session: &str) -> Result<Option<Visitor>, BoxError>;
+
+    /// Whether the share links and header secrets that the member `author` has created in `cluster` admit visitors.
+    async fn check_author(&self, cluster: &Cluster, author: &str) -> Result<bool, BoxError>;
 }
 
 /// The configuration of share links and of the members' sign-in.
@@ -102,13 +106,13 @@ struct CachedRules {
     rules: Arc<Rules>,
 }
 
-/// One check of a session, which concurrent requests share.
+/// One check of a session or an author, which concurrent requests share.
 struct SessionCheck {
     started_at: Instant,
     result: OnceCell<Option<Visitor>>,
 }
 
-/// A logical cluster and the path of a session.
+/// A logical cluster, and the path of a session or the DID of an author.
 type SessionKey = (Arc<str>, String);
 
 pub(crate) struct Access {
@@ -191,10 +195,24 @@ impl Access {
     /// Returns the visitor, if `subject` still has access.
     pub(crate) async fn check(&self, site: &Site, subject: &Subject) -> Result<Option<Visitor>, Error> {
         match subject {
-            Subject::Credential(id) => Ok(site.credential(id).map(|_| Visitor::default())),
+            Subject::Credential(id) => self.check_credential(site, id).await,
             Subject::Session(path) => self.check_session(site, path).await,
             Subject::Server => Ok(Some(Visitor::default())),
         }
+    }
+
+    async fn check_credential(&self, site: &Site, id: &str) -> Result<Option<Visitor>, Error> {
+        let Some(credential) = site.credential(id) else { return Ok(None) };
+        let Some(author) = &credential.created_by else { return Ok(Some(Visitor::default())) };
+        let visitors = self.visitors()?;
+        let check = self.current_check((site.cluster.clone(), author.clone()));
+        let check_author = || async {
+            if !visitors.check_author(&site.object, author).await? {
+                return Ok::<_, BoxError>(None);
+            }
+            Ok(Some(Visitor::default()))
+        };
+        check.result.get_or_try_init(check_author).await.cloned().map_err(undecided)
     }
 
     async fn check_session(&self, site: &Site, path: &str) -> Result<Option<Visitor>, Error> {

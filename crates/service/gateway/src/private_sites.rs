@@ -5,13 +5,14 @@ pub(crate) mod methods;
 mod rights;
 pub(crate) mod sign_in;
 
-use crate::auth::{Access, authorize};
+use crate::auth::{Access, authorize, person};
 use crate::service::Gateway;
 use crate::sessions::Session;
 use crate::{Admission, Error, ErrorKind, Result};
 use api::Cluster;
 use api::access::tickets::{Audience, SIGN_IN_PATH, Subject, Visitor};
-use api::account::{is_account_id, workspace_of};
+use api::account::{MemberRole, is_account_id, workspace_of};
+use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
 
 const URL_CHECK_LIFETIME: SignedDuration = SignedDuration::from_mins(1);
@@ -28,6 +29,25 @@ impl Admission {
         match self.0.admit_visitor(&session, cluster).await {
             Ok(visitor) => Ok(Some(visitor)),
             Err(error) if is_refusal(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether the member who has created a share link or a header secret is still an administrator of `cluster`, and
+    /// may use the gateway.
+    pub async fn check_author(&self, cluster: &Cluster, author: &str) -> Result<bool> {
+        let gateway = &*self.0;
+        let Ok(author) = author.parse::<Did>() else { return Ok(false) };
+        let logical_cluster = cluster.status.logical_cluster.as_deref().unwrap_or_default();
+        let Some(owner) = gateway.control_plane.cluster_owner(logical_cluster).await? else { return Ok(false) };
+        let membership = gateway.sessions.membership(&owner, &author).await?;
+        let role = membership.and_then(|membership| membership.role(cluster.metadata.uid.as_deref()));
+        if role != Some(MemberRole::Admin) {
+            return Ok(false);
+        }
+        match person::check_standing(gateway, &author).await {
+            Ok(()) => Ok(true),
+            Err(error) if is_refusal(&error) => Ok(false),
             Err(error) => Err(error),
         }
     }

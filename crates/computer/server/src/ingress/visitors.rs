@@ -45,6 +45,14 @@ impl Visitors {
     pub(crate) fn connect(&self, gateway: gateway::Admission) {
         self.gateway.get_or_init(|| gateway);
     }
+
+    /// Returns `None` if the server has no gateway.
+    fn started_gateway(&self) -> Result<Option<&gateway::Admission>, BoxError> {
+        match self.gateway.get() {
+            None if self.has_gateway => Err("the gateway has not started yet".into()),
+            gateway => Ok(gateway),
+        }
+    }
 }
 
 #[async_trait]
@@ -60,10 +68,12 @@ impl ingress::Visitors for Visitors {
     }
 
     async fn check_session(&self, cluster: &Cluster, session: &str) -> Result<Option<Visitor>, BoxError> {
-        match self.gateway.get() {
-            Some(gateway) => Ok(gateway.check_visitor(cluster, session).await?),
-            None if self.has_gateway => Err("the gateway has not started yet".into()),
-            None => Ok(None),
-        }
+        let Some(gateway) = self.started_gateway()? else { return Ok(None) };
+        Ok(gateway.check_visitor(cluster, session).await?)
+    }
+
+    async fn check_author(&self, cluster: &Cluster, author: &str) -> Result<bool, BoxError> {
+        let Some(gateway) = self.started_gateway()? else { return Ok(false) };
+        Ok(gateway.check_author(cluster, author).await?)
     }
 }

@@ -1,5 +1,6 @@
 //! Tests the ways into the private cluster `first`. The cluster `second` belongs to another tenant.
 
+mod authors;
 mod other_hosts;
 mod routes;
 mod sign_in;
@@ -65,6 +66,10 @@ impl Visitors for FakeGateway {
         }
         let is_member = session == SESSION && !self.is_removed.load(Ordering::Relaxed);
         Ok(is_member.then(|| Visitor { user: Some(MEMBER_DID.to_owned()) }))
+    }
+
+    async fn check_author(&self, cluster: &Cluster, author: &str) -> Result<bool, BoxError> {
+        Ok(self.check_session(cluster, SESSION).await?.is_some() && author == MEMBER_DID)
     }
 }
 

@@ -47,7 +47,7 @@ async fn check_creator<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, owner
     check_standing(gateway, creator).await
 }
 
-/// Fails if the creator of a token or an invitation is suspended, deleted or no longer admitted.
+/// Fails if the creator of a token, an invitation or a share link is suspended, deleted or no longer admitted.
 pub(crate) async fn check_standing<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, creator: &Did) -> Result<()> {
     if matches!(gateway.control_plane.denial(creator).await?, Some(Denial::Operator | Denial::Tombstone)) {
         return Err(ErrorKind::Forbidden.with(format!(

@@ -4,6 +4,7 @@ mod apps;
 mod defaults;
 mod issuer;
 mod lifetimes;
+mod links;
 mod members;
 mod permissions;
 pub(crate) mod projects;

@@ -57,6 +57,7 @@ impl Request<'_> {
         let link = rules.find(object, CredentialKind::Link, &query.token, Timestamp::now()).ok_or(INVALID_LINK)?;
         let expires_at = link.expires_at.ok_or(INVALID_LINK)?;
         let subject = Subject::Credential(link.id.clone());
+        self.context.access.check(&self.site, &subject).await?.ok_or(INVALID_LINK)?;
         let cookie = self.ticket_cookie(cookies::LINK, &subject, expires_at).await?;
         self.continue_to(&query.path, &subject, &[cookie]).await
     }
