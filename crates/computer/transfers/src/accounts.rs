@@ -52,6 +52,10 @@ impl gateway::Transfers for Transfers {
         Ok(Transfers::purge_deleted(self, &self.account_id(account).await?, cluster, backup).await?)
     }
 
+    async fn revoke_in_deleted(&self, account: &Account, author: Option<&str>, cluster: Option<&str>) -> Result<()> {
+        Ok(Transfers::revoke_in_deleted(self, &self.account_id(account).await?, author, cluster).await?)
+    }
+
     async fn find_moment(&self, account: &Account, cluster: &str, time: Timestamp) -> Result<ClusterBackup> {
         Ok(self.cluster_at(Requester::Owner, &self.account_id(account).await?, cluster, time).await?)
     }

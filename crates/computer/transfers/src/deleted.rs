@@ -5,9 +5,11 @@
 //! secrets stay as protected as in the store, also across a rotation of its keys. No backup has these directories.
 
 mod content;
+mod revocations;
 mod sweep;
 
 pub(crate) use content::Content;
+pub(crate) use revocations::Revocations;
 pub(crate) use sweep::reserve_bytes;
 
 use crate::restore::Selection;
@@ -102,6 +104,7 @@ impl KeptClusters {
     pub(crate) async fn purge(&self, files: &DeletedFiles) -> Result<(), ApiError> {
         with_files(files, DeletedFiles::remove_data).await?;
         self.vault.delete(&key_path(files), Expected::Any).await.map_err(vault_error)?;
+        self.vault.delete(&revocations::path(files), Expected::Any).await.map_err(vault_error)?;
         with_files(files, DeletedFiles::remove).await
     }
 
@@ -215,9 +218,15 @@ impl Transfers {
         Ok(())
     }
 
-    async fn write_deleted(&self, files: &DeletedFiles, record: Record, content: Content) -> Result<(), ApiError> {
+    async fn write_deleted(&self, files: &DeletedFiles, record: Record, mut content: Content) -> Result<(), ApiError> {
         let volumes = record.volumes.clone();
         with_files(files, move |files| files.create(&volumes)).await?;
+        // An earlier revocation has changed the Cluster, and a later one finds the directory.
+        if let Some(current) = self.find_cluster(&record.workspace, &record.name).await?
+            && current.metadata.uid == content.cluster.metadata.uid
+        {
+            content.cluster.metadata.annotations = current.metadata.annotations;
+        }
         let key = self.kept.create_key(files).await?;
         let files = files.clone();
         let write = move || {

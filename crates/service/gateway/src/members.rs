@@ -4,6 +4,7 @@
 //! gives them a role in the whole account or in one cluster.
 
 mod credentials;
+mod deleted_clusters;
 pub(crate) mod removal;
 pub(crate) mod report;
 pub(crate) mod rights;
@@ -25,6 +26,9 @@ use runtime::KeyedGuard;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The annotation of a deleted cluster that has returned with its members. It has the time of the first creation.
+pub const FIRST_CREATED_AT_ANNOTATION: &str = "socialweb.computer/first-created-at";
 
 /// The component that lets members use a cluster under their own DID.
 #[async_trait]
@@ -77,7 +81,7 @@ pub(crate) struct Grant {
 pub(crate) struct GrantedCluster {
     pub(crate) name: String,
     pub(crate) uid: String,
-    /// A deleted cluster that is restored has its former UID, but another creation time.
+    /// A deleted cluster that is restored from a backup has its former UID, but another creation time.
     #[serde(rename = "createdAt")]
     created_at: Option<Timestamp>,
 }
@@ -87,17 +91,22 @@ impl GrantedCluster {
         Self {
             name: name_of(cluster).to_owned(),
             uid: cluster.metadata.uid.clone().unwrap_or_default(),
-            created_at: creation_time(cluster),
+            created_at: first_creation_time(cluster),
         }
     }
 
     pub(crate) fn matches(&self, cluster: &Cluster) -> bool {
-        let has_same_creation = self.created_at.is_none() || self.created_at == creation_time(cluster);
+        let has_same_creation = self.created_at.is_none() || self.created_at == first_creation_time(cluster);
         cluster.metadata.uid.as_ref() == Some(&self.uid) && has_same_creation
     }
 }
 
-fn creation_time(cluster: &Cluster) -> Option<Timestamp> {
+/// Returns the time that, together with the UID, identifies a cluster in its members' grants.
+pub fn first_creation_time(cluster: &Cluster) -> Option<Timestamp> {
+    let annotations = cluster.metadata.annotations.as_ref();
+    if let Some(time) = annotations.and_then(|annotations| annotations.get(FIRST_CREATED_AT_ANNOTATION)) {
+        return time.parse().ok();
+    }
     cluster.metadata.creation_timestamp.as_ref().map(|time| time.0)
 }
 
@@ -111,6 +120,11 @@ impl Grant {
     /// Whether the grant applies to the cluster with this UID or, for `None`, to the whole account.
     pub(crate) fn covers(&self, uid: Option<&str>) -> bool {
         self.cluster.as_ref().is_none_or(|cluster| Some(cluster.uid.as_str()) == uid)
+    }
+
+    /// Whether the grant is for a deleted cluster. `clusters` must be all of the owner's.
+    pub(crate) fn is_dormant(&self, clusters: &[Cluster]) -> bool {
+        self.cluster.as_ref().is_some_and(|granted| !clusters.iter().any(|cluster| granted.matches(cluster)))
     }
 
     pub(crate) fn cluster_name(&self) -> Option<&str> {
@@ -160,8 +174,7 @@ impl Membership {
 
     /// Forgets the grants for the clusters that are not among `clusters`, which must be all of the owner's.
     pub(crate) fn retain_clusters(&mut self, clusters: &[Cluster]) {
-        let exists = |granted: &GrantedCluster| clusters.iter().any(|cluster| granted.matches(cluster));
-        self.grants.retain(|grant| grant.cluster.as_ref().is_none_or(exists));
+        self.grants.retain(|grant| !grant.is_dormant(clusters));
     }
 }
 
@@ -186,7 +199,7 @@ impl<'a> LockedAccount<'a> {
 
     /// Stores a membership, and makes the account's open streams check their access again.
     pub(crate) async fn save(&self, membership: &Membership) -> Result<()> {
-        self.gateway.sessions.save_membership(membership).await?;
+        self.gateway.save_with_dormant_grants(membership, &self.clusters).await?;
         self.gateway.sign_outs.acquire(self.account.did.clone()).value().notify_waiters();
         Ok(())
     }

@@ -3,15 +3,17 @@
 //! A restore under its own name links the volumes back, and then purges those files. Any other restore copies them.
 
 use super::{Requester, Restore, Selection};
-use crate::deleted::{Content, KeptCluster, reserve_bytes};
+use crate::deleted::{Content, KeptCluster, Revocations, reserve_bytes};
 use crate::{Destination, Protections, Transfers, api_error, secrets, settings};
 use api::Cluster;
 use api::access::RULES_ANNOTATION;
-use api::ingress::HOSTS_ANNOTATION;
+use api::account::account_of;
+use api::ingress::{HOSTS_ANNOTATION, VERIFIED_HOSTS_ANNOTATION};
+use api::site::matches_host;
 use apimachinery::status::ApiError;
 use apiserver::registry::{NewCluster, decode_stored};
 use backup::archive::Record;
-use gateway::{ClusterBackup, RestoreRequest};
+use gateway::{ClusterBackup, FIRST_CREATED_AT_ANNOTATION, RestoreRequest, first_creation_time};
 use serde_json::{Map, Value};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +27,28 @@ use tokio::runtime::Handle;
 /// The annotations with this prefix have the server's state, which its controllers derive again.
 const SERVER_PREFIX: &str = "socialweb.computer/";
 const PAGE_ENTRIES: Option<NonZeroUsize> = NonZeroUsize::new(256);
+
+/// The content and the settings that a restore takes from a deleted cluster.
+struct Source {
+    kept: KeptCluster,
+    content: Content,
+    spec: Map<String, Value>,
+}
+
+/// The host names and wildcards of the existing clusters.
+#[derive(Default)]
+struct TakenHosts {
+    all: BTreeSet<String>,
+    /// Those of the accounts other than that of the returning cluster.
+    foreign: BTreeSet<String>,
+}
+
+impl TakenHosts {
+    /// A name that returns would take precedence over the wildcard of another account.
+    fn includes(&self, host: &str) -> bool {
+        self.all.contains(host) || self.foreign.iter().any(|pattern| matches_host(pattern, host))
+    }
+}
 
 impl Transfers {
     /// Lists the deleted clusters and the backups, in the order of [`Self::scheduled_backups`].
@@ -96,26 +120,22 @@ impl Transfers {
             let _permits = permits;
             let content = Content::read(&kept.files.content_path(), key).map_err(api_error)?;
             let spec = (restore.filter)(settings(&content.cluster)?).map_err(ApiError::bad_request)?;
+            let id = kept.files.id.clone();
+            let source = Source { kept, content, spec };
             let cluster = if is_in_place || has_own_name {
-                Handle::current().block_on(this.return_deleted(&kept, content, spec, &destination))?
+                Handle::current().block_on(this.return_deleted(source, &destination))?
             } else {
-                this.copy_deleted(&kept, content, spec, &destination)?
+                this.copy_deleted(source, &destination)?
             };
-            tracing::info!(id = kept.files.id, target = cluster.status.logical_cluster, "restored a deleted cluster");
+            tracing::info!(id, target = cluster.status.logical_cluster, "restored a deleted cluster");
             Ok(cluster)
         });
         thread.await.map_err(ApiError::internal)?
     }
 
     /// Publishes the cluster under its former logical cluster. The future blocks while it links the volumes.
-    async fn return_deleted(
-        &self,
-        kept: &KeptCluster,
-        content: Content,
-        spec: Map<String, Value>,
-        destination: &Destination,
-    ) -> Result<Cluster, ApiError> {
-        let Content { cluster: deleted, objects, vault } = content;
+    async fn return_deleted(&self, source: Source, destination: &Destination) -> Result<Cluster, ApiError> {
+        let Source { kept, content: Content { cluster: deleted, objects, vault }, spec } = source;
         let name = kept.files.logical_cluster();
         let in_progress = || ApiError::new(409, "Conflict", "another restore of this cluster is in progress");
         let _staging = self.staging.try_begin(name).ok_or_else(in_progress)?;
@@ -126,11 +146,11 @@ impl Transfers {
         let base_uid = objects.base_uid();
         let mut cluster = self.registry.returning_cluster(&destination.workspace, &deleted, spec, base_uid).await?;
         cluster.set_content(objects);
-        let mut taken_hosts = BTreeSet::new();
-        if deleted.granted_hosts().next().is_some() {
-            taken_hosts = self.granted_hosts().await?;
+        let mut taken_hosts = TakenHosts::default();
+        if deleted.granted_hosts().chain(deleted.verified_hosts()).next().is_some() {
+            taken_hosts = self.taken_hosts(account_of(name)).await?;
         }
-        let annotations = returning_annotations(&deleted, &taken_hosts);
+        let annotations = returning_annotations(&deleted, &taken_hosts, &self.kept.revocations(&kept.files).await?);
         cluster.add_metadata(deleted.metadata.labels.clone().unwrap_or_default(), annotations);
         destination.configure(&mut cluster, Protections::of_returning(&deleted, false));
         if let Some(mode) = destination.options.access {
@@ -157,16 +177,10 @@ impl Transfers {
     }
 
     /// This function blocks.
-    fn copy_deleted(
-        &self,
-        kept: &KeptCluster,
-        content: Content,
-        spec: Map<String, Value>,
-        destination: &Destination,
-    ) -> Result<Cluster, ApiError> {
+    fn copy_deleted(&self, source: Source, destination: &Destination) -> Result<Cluster, ApiError> {
         let runtime = Handle::current();
-        let Content { objects, vault, .. } = content;
-        self.require_space_for_copy(kept).map_err(api_error)?;
+        let Source { kept, content: Content { objects, vault, .. }, spec } = source;
+        self.require_space_for_copy(&kept).map_err(api_error)?;
         let mut cluster = runtime.block_on(self.new_cluster(destination, spec, objects.base_uid()))?;
         cluster.set_content(objects);
         destination.configure(&mut cluster, Protections::COPY);
@@ -175,7 +189,7 @@ impl Transfers {
         runtime.block_on(secrets::require_available(&self.vaults, &target))?;
         let copy = || {
             let cluster = runtime.block_on(self.stage_with_vault(cluster, vault))?;
-            self.copy_volumes(kept, &destination.workspace, &target)?;
+            self.copy_volumes(&kept, &destination.workspace, &target)?;
             runtime.block_on(self.publish_unchecked(cluster))
         };
         let result = copy();
@@ -219,10 +233,10 @@ impl Transfers {
         Ok(cluster)
     }
 
-    /// Returns the host names that the operator has granted to any cluster.
-    async fn granted_hosts(&self) -> Result<BTreeSet<String>, ApiError> {
+    /// Returns the host names that any cluster has, for a cluster of `account`.
+    async fn taken_hosts(&self, account: Option<&str>) -> Result<TakenHosts, ApiError> {
         let mut range = KeyRange::prefix(format!("r/{}/clusters/", api::GROUP));
-        let mut hosts = BTreeSet::new();
+        let mut hosts = TakenHosts::default();
         loop {
             let options = RangeOptions { at: None, limit: PAGE_ENTRIES };
             let page = self.registry.store().range(&range, options).await.map_err(ApiError::internal)?;
@@ -230,27 +244,40 @@ impl Transfers {
             range.start = [&last.key[..], &[0]].concat().into();
             let objects = page.entries.iter().filter_map(|entry| decode_stored(&entry.value).ok().flatten());
             for cluster in objects.filter_map(|object| serde_json::from_value::<Cluster>(object).ok()) {
-                hosts.extend(cluster.granted_hosts().map(str::to_owned));
+                hosts.all.extend(cluster.own_hosts().map(str::to_owned));
+                if cluster.status.logical_cluster.as_deref().and_then(account_of) != account {
+                    hosts.foreign.extend(cluster.own_hosts().map(str::to_owned));
+                }
             }
         }
     }
 }
 
-/// Selects the annotations with which a cluster returns. Its links and header secrets do not, because no revocation has
-/// reached them since the deletion.
-fn returning_annotations(deleted: &Cluster, taken_hosts: &BTreeSet<String>) -> BTreeMap<String, String> {
+/// Selects the annotations with which a cluster returns. They omit what was revoked or taken since the deletion.
+fn returning_annotations(
+    deleted: &Cluster,
+    taken_hosts: &TakenHosts,
+    revocations: &Revocations,
+) -> BTreeMap<String, String> {
     let mut annotations = deleted.metadata.annotations.clone().unwrap_or_default();
     // The outbound setting is one of the protections, which the request can lift.
     annotations.retain(|key, _| !key.starts_with(SERVER_PREFIX) && key != api::outbound::ANNOTATION);
     if annotations.remove(RULES_ANNOTATION).is_some()
         && let Some(mut rules) = deleted.access_rules()
     {
-        rules.credentials.clear();
+        rules.credentials.retain(|credential| !revocations.covers(credential));
         annotations.insert(RULES_ANNOTATION.to_owned(), serde_json::json!(rules).to_string());
     }
-    let hosts: Vec<&str> = deleted.granted_hosts().filter(|host| !taken_hosts.contains(*host)).collect();
-    if !hosts.is_empty() {
-        annotations.insert(HOSTS_ANNOTATION.to_owned(), hosts.join(","));
+    // The operator's grant takes precedence over any wildcard.
+    let granted: Vec<&str> = deleted.granted_hosts().filter(|host| !taken_hosts.all.contains(*host)).collect();
+    let verified: Vec<&str> = deleted.verified_hosts().filter(|host| !taken_hosts.includes(host)).collect();
+    for (key, hosts) in [(HOSTS_ANNOTATION, granted), (VERIFIED_HOSTS_ANNOTATION, verified)] {
+        if !hosts.is_empty() {
+            annotations.insert(key.to_owned(), hosts.join(","));
+        }
+    }
+    if let Some(time) = first_creation_time(deleted) {
+        annotations.insert(FIRST_CREATED_AT_ANNOTATION.to_owned(), time.to_string());
     }
     annotations
 }
@@ -268,15 +295,19 @@ mod tests {
             (MODE_ANNOTATION, "private"),
             (RULES_ANNOTATION, r#"{"exemptPaths": ["/hooks"]}"#),
             (HOSTS_ANNOTATION, "shop.test,moved.test"),
-            (api::ingress::VERIFIED_HOSTS_ANNOTATION, "verified.test"),
+            (VERIFIED_HOSTS_ANNOTATION, "verified.test,sold.test,a.own.test,a.foreign.test"),
         ];
         deleted.metadata.annotations = Some(annotations.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
         let mut returned = Cluster::default();
-        returned.metadata.annotations = Some(returning_annotations(&deleted, &["moved.test".to_owned()].into()));
+        let taken = TakenHosts {
+            all: ["moved.test", "sold.test", "*.own.test", "*.foreign.test"].map(str::to_owned).into(),
+            foreign: ["sold.test", "*.foreign.test"].map(str::to_owned).into(),
+        };
+        returned.metadata.annotations = Some(returning_annotations(&deleted, &taken, &Revocations::default()));
         assert!(returned.is_private());
         assert_eq!(returned.access_rules().unwrap().exempt_paths, ["/hooks"]);
         assert_eq!(returned.granted_hosts().collect::<Vec<_>>(), ["shop.test"]);
-        assert_eq!(returned.verified_hosts().count(), 0);
+        assert_eq!(returned.verified_hosts().collect::<Vec<_>>(), ["verified.test", "a.own.test"]);
         assert_eq!(returned.metadata.annotations.unwrap()["team"], "web");
     }
 }

@@ -42,7 +42,7 @@ impl Removal {
     }
 
     /// Whether the member was an administrator of the whole account until this change.
-    fn was_account_admin(&self) -> bool {
+    pub(super) fn was_account_admin(&self) -> bool {
         self.previous.as_ref().is_some_and(|previous| previous.role(None) == Some(MemberRole::Admin))
     }
 
@@ -117,6 +117,7 @@ impl LockedAccount<'_> {
                 report.add_remaining(credential.entry);
             }
         }
+        self.settle_deleted_clusters(removal, disposal, report).await?;
         let Some(previous) = previous else { return Ok(()) };
         if rights::check_route(membership, Reach::Registry).is_err() {
             self.settle_registry_tokens(previous, disposal, report).await?;

@@ -5,7 +5,7 @@ use crate::Result;
 use crate::auth::Caller;
 use crate::members::removal::{Disposal, Removal};
 use crate::members::report::{Entry, Report};
-use crate::members::{LockedAccount, Membership};
+use crate::members::{Grant, LockedAccount, Membership};
 use api::account::{Denial, MemberRole};
 use atproto::Did;
 use market::Repository;
@@ -40,6 +40,9 @@ pub(crate) async fn revoke_all(Call { caller, .. }: Call) -> Result<Value> {
 async fn revoke_in_own_account(caller: &Caller, report: &mut Report) -> Result<()> {
     let Caller { gateway, account, .. } = caller;
     let locked = LockedAccount::new(gateway, account).await?;
+    // A cluster that is restored meanwhile is in the list that follows.
+    gateway.revoke_in_deleted_clusters(account, None, None).await?;
+    locked.remove_dormant_grants(None, |_: &Did, _: &Grant| true, report).await?;
     let clusters = gateway.control_plane.all_clusters(account).await?;
     for credential in locked.credentials(&clusters, report).await? {
         locked.revoke(credential, report).await?;
@@ -55,7 +58,8 @@ async fn revoke_in_own_account(caller: &Caller, report: &mut Report) -> Result<(
         report.revoked.extend(membership.grants.iter().map(|grant| membership.entry(grant)));
         locked.save(&Membership { grants: Vec::new(), ..membership }).await?;
     }
-    Ok(())
+    // A cluster that was being deleted may have been kept with the links that it had before this call.
+    gateway.revoke_in_deleted_clusters(account, None, None).await
 }
 
 /// Revokes what the caller has created as an administrator of another account. They keep their role.
@@ -65,8 +69,8 @@ async fn revoke_in_shared_account(caller: &Caller, owner: &Did) -> Result<Report
     let account = gateway.control_plane.account(owner).await?;
     let Some(account) = account.filter(|account| !account.deleting) else { return Ok(report) };
     let locked = LockedAccount::new(gateway, &account).await?;
-    let members = locked.members().await?;
-    let grants = members.into_iter().filter(|membership| membership.member == *did).flat_map(|own| own.grants);
+    // These include the grants for deleted clusters.
+    let grants = gateway.sessions.membership(owner, did).await?.into_iter().flat_map(|own| own.grants);
     let mut scopes: Vec<Option<String>> = Vec::new();
     for grant in grants.filter(|grant| grant.role == MemberRole::Admin) {
         scopes.push(grant.cluster_name().map(str::to_owned));

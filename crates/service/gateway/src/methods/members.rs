@@ -149,7 +149,8 @@ pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
     if membership.grants.len() == previous.grants.len() {
         let named = locked.clusters.iter().find(|other| Some(name_of(other)) == cluster.as_deref());
         let has_no_role = named.is_some_and(|named| previous.role(named.metadata.uid.as_deref()).is_none());
-        if has_no_role && !is_leaving {
+        let has_dormant_grant = locked.has_dormant_grant(&previous.member, scope.as_deref()).await?;
+        if (has_no_role || has_dormant_grant) && !is_leaving {
             drop(locked);
             return remove_former_member(&caller, &AtIdentifier::Did(previous.member), scope, disposal).await;
         }
@@ -184,6 +185,11 @@ async fn apply_removal(
     disposal: Disposal,
 ) -> Result<Report> {
     let mut report = Report::default();
+    // A lower role in the whole account leaves the roles in single clusters.
+    if removal.scope.is_some() || removal.membership.grants.is_empty() {
+        let is_held_by_member = |holder: &Did, _: &Grant| *holder == removal.membership.member;
+        locked.remove_dormant_grants(removal.scope.as_deref(), is_held_by_member, &mut report).await?;
+    }
     let applied = locked.remove(removal, disposal, caller.user(), &mut report).await?;
     let clusters = locked.unlock();
     for removal in &applied {

@@ -123,7 +123,7 @@ async fn delete_if_stale<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, pat
     Ok(())
 }
 
-/// Deletes a membership whose owner's account was deleted, or whose clusters were all deleted.
+/// Deletes a membership whose owner's account was deleted, and the grants for clusters that cannot return.
 async fn delete_if_ended<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, path: &str) -> Result<()> {
     let Some(found) = gateway.sessions.membership_at(path).await? else { return Ok(()) };
     if !gateway.owns(&found.owner).await? {
@@ -131,13 +131,14 @@ async fn delete_if_ended<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, pat
     }
     let _lock = gateway.lock_account(&found.owner).await;
     let Some(mut membership) = gateway.sessions.membership_at(path).await? else { return Ok(()) };
+    let grant_count = membership.grants.len();
     match gateway.control_plane.account(&membership.owner).await? {
         Some(owner) if owner.has_had_epoch(&membership.owner_epoch) => {
-            membership.retain_clusters(&gateway.clusters_of(&owner).await?);
+            gateway.forget_purged_clusters(&owner, &mut membership).await?;
         }
         _ => membership.grants.clear(),
     }
-    if membership.grants.is_empty() {
+    if membership.grants.len() < grant_count {
         gateway.sessions.save_membership(&membership).await?;
     }
     Ok(())

@@ -108,6 +108,40 @@ fn a_domain_belongs_to_the_account_that_its_txt_record_names() -> Result<()> {
     gateway.env.teardown()
 }
 
+#[test]
+fn a_deleted_cluster_returns_with_the_domains_that_no_other_cluster_has_taken() -> Result<()> {
+    const SOLD: &str = "sold.example.test";
+    let dns = Named::start(&["test"])?;
+    let dns_flag = format!("--tenant-domain-dns-server={}", dns.address());
+    let env = TestEnv::simulated(&[LISTEN_FLAG, "--ingress-domain=apps.test", "--allow-tenant-domains", &dns_flag])?;
+    let tenant = |name: &'static str| {
+        let kubectl = env.cluster(name, &[])?;
+        Tenant::new(name, kubectl, &env.root_kubectl().get(&format!("cluster/{name}"))?)
+    };
+    let verify = |tenant: &Tenant, host: &str| {
+        publish(&dns, host, &[tenant])?;
+        tenant.claim(host)?;
+        tenant.wait_until_serving(host)
+    };
+    let owner = tenant("owner")?;
+    let buyer = tenant("buyer")?;
+    owner.kubectl.apply(&crate::volumes::claim("data", "16Mi").to_string())?;
+    owner.kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+    verify(&owner, SHOP)?;
+    verify(&owner, SOLD)?;
+
+    env.root_kubectl().run_ok(&["delete", "cluster/owner"])?;
+    verify(&buyer, SOLD)?;
+    // Without the records, no name can be verified again.
+    drop(dns);
+    env.run(&["cluster", "restore", "owner"])?;
+    owner.wait_until_serving(SHOP)?;
+    buyer.wait_until_serving(SOLD)?;
+    let returned = env.root_kubectl().get("cluster/owner")?;
+    assert_eq!(returned["metadata"]["annotations"][api::ingress::VERIFIED_HOSTS_ANNOTATION], SHOP);
+    env.teardown()
+}
+
 mod extended {
     use crate::ingress::SITE_MANIFEST;
     use anyhow::{Context, Result, ensure};

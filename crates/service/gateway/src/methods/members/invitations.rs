@@ -194,7 +194,7 @@ pub(crate) async fn accept(Call { caller, input }: Call) -> Result<Value> {
     if !gateway.sessions.delete_invitation(&invitation).await? {
         return Err(not_valid());
     }
-    gateway.sessions.save_membership(&membership).await?;
+    gateway.save_with_dormant_grants(&membership, &team.clusters).await?;
     tracing::info!(did = %owner, member = %membership.member, id = invitation.id(), "accepted an invitation");
     describe_with_owner(gateway, &invitation, &team).await
 }

@@ -5,6 +5,8 @@ use super::{check_copy, expect_error, identities, populate};
 use crate::remote_cli::Fixture;
 use crate::volumes::{SmallDisk, claim, wait_for_warning};
 use anyhow::{Result, ensure};
+use api::access::MODE_ANNOTATION;
+use api::ingress::HOSTS_ANNOTATION;
 use e2e::gateway::string;
 use e2e::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
@@ -49,12 +51,13 @@ fn a_deleted_cluster_returns_as_it_was_and_as_a_copy() -> Result<()> {
     env.run(&["secret", "put", "shop", "db", "--from-literal=password=kept-in-the-vault"])?;
     let root = env.root_kubectl();
     root.run_ok(&["label", "cluster/shop", "team=web"])?;
-    root.run_ok(&["annotate", "cluster/shop", &format!("{}=shop.example.test", api::ingress::HOSTS_ANNOTATION)])?;
+    root.run_ok(&["annotate", "cluster/shop", &format!("{HOSTS_ANNOTATION}=shop.example.test")])?;
     let before = get("shop")?;
     let objects = identities(&kubectl)?;
     let volume = image(&env, &before)?;
     File::options().write(true).open(&volume)?.write_all_at(b"orders", 30 * MIB)?;
-    let (content, inode) = (fs::read(&volume)?, fs::metadata(&volume)?.ino());
+    let content = fs::read(&volume)?;
+    let inode = fs::metadata(&volume)?.ino();
 
     root.run_ok(&["delete", "cluster/shop"])?;
     ensure!(!volume.exists(), "the cluster still has its files");
@@ -77,10 +80,9 @@ fn a_deleted_cluster_returns_as_it_was_and_as_a_copy() -> Result<()> {
 
     env.run(&["cluster", "restore", "shop", "--in-place"])?;
     let after = get("shop")?;
-    let (hosts, mode) = (api::ingress::HOSTS_ANNOTATION, api::access::MODE_ANNOTATION);
     let settings = |cluster: &Value| {
         let metadata = &cluster["metadata"];
-        let annotations = [&metadata["annotations"][hosts], &metadata["annotations"][mode]];
+        let annotations = [HOSTS_ANNOTATION, MODE_ANNOTATION].map(|key| &metadata["annotations"][key]);
         json!([metadata["uid"], metadata["labels"], annotations, cluster["spec"], cluster["status"]["url"]])
     };
     assert_eq!(settings(&after), settings(&before));

@@ -1,7 +1,8 @@
 //! The share links and header secrets of members, and the members of a cluster that is deleted and restored.
 
-use super::removal::member_session;
+use super::removal::{member_session, names};
 use crate::remote_cli::Fixture;
+use crate::volumes::claim;
 use anyhow::Result;
 use e2e::gateway::{Credential, GatewayEnv, string};
 use e2e::ingress::{LISTEN_FLAG, Site};
@@ -42,5 +43,46 @@ fn the_secret_of_a_suspended_member_is_refused_until_the_suspension_ends() -> Re
     wait_for_admission(&site, &secret, false)?;
     gateway.env.run(&["admin", "account", "resume", "second.test"])?;
     wait_for_admission(&site, &secret, true)?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn a_deleted_cluster_returns_with_the_members_and_secrets_that_were_not_revoked() -> Result<()> {
+    let flags = [LISTEN_FLAG, "--allow-account=third.test", "--tombstone-sweep-interval=1s"];
+    let fixture = Fixture::with_mode(Mode::InProcess, &flags)?;
+    let Fixture { cli, gateway, .. } = &fixture;
+    let owner = fixture.user("first.test")?.tokens();
+    let staying = member_session(&fixture, "second.test")?;
+    let leaving = member_session(&fixture, "third.test")?;
+    cli.output("cluster create blog")?;
+    cli.output("cluster create shop --access private")?;
+    let kubectl = cli.kubectl("owner", "shop")?;
+    kubectl.apply(&claim("data", "16Mi").to_string())?;
+    kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+    cli.output("member add second.test --role admin --cluster shop")?;
+    cli.output("member add third.test --role admin --cluster shop")?;
+    create_secret(gateway, &owner, "own")?;
+    create_secret(gateway, &leaving, "leaving")?;
+    let secret = create_secret(gateway, &staying, "staying")?;
+    let shop = json!({"name": "shop"});
+
+    cli.output("cluster delete shop")?;
+    assert_eq!(gateway.outcome(&staying, "listClusters", &json!({}))?, "403 Forbidden");
+    cli.output("member add second.test --role view --cluster blog")?;
+    cli.output("member remove third.test")?;
+    cli.output("cluster restore shop")?;
+    gateway.call(&staying, "getCluster", &shop)?;
+    assert_eq!(gateway.outcome(&leaving, "getCluster", &shop)?, "403 Forbidden");
+    let access = gateway.call(&owner, "getClusterAccess", &json!({"cluster": "shop"}))?;
+    assert_eq!(names(&access["credentials"]), ["own", "staying"]);
+    wait_for_admission(&Site::of_cluster(&cli.json("cluster get shop")?)?, &secret, true)?;
+
+    cli.output("cluster delete shop")?;
+    gateway.call(&gateway.sign_in("first.test")?, "revokeAllAccess", &json!({}))?;
+    let owner = gateway.sign_in("first.test")?;
+    gateway.call(&owner, "restoreCluster", &json!({"source": "shop"}))?;
+    assert_eq!(gateway.call(&owner, "listMembers", &json!({}))?["members"], json!([]));
+    let access = gateway.call(&owner, "getClusterAccess", &json!({"cluster": "shop"}))?;
+    assert_eq!(names(&access["credentials"]), [""; 0]);
     fixture.gateway.env.teardown()
 }
