@@ -14,7 +14,7 @@ use apiserver::Server;
 use apiserver::registry::Registry;
 use applications::{GatewaySpec, Root, Runtime, SignIn, names};
 use gateway::{AccessRules, SignInPolicy};
-use runtime::TaskSet;
+use runtime::{BoxError, TaskSet};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -24,6 +24,7 @@ pub(crate) struct LiveSettings {
     gateway_access: watch::Sender<Arc<AccessRules>>,
     cluster_defaults: watch::Sender<clusters::Defaults>,
     account_limits: watch::Sender<Resources>,
+    reason_to_refuse_strangers: Option<String>,
 }
 
 impl LiveSettings {
@@ -46,23 +47,25 @@ impl LiveSettings {
                 account_limits,
             }),
             account_limits: watch::Sender::new(account_limits),
+            reason_to_refuse_strangers: config.reason_to_refuse_strangers(),
         };
         let apply = {
             let (settings, application, registry) = (settings.clone(), application.clone(), server.registry());
-            move || {
+            move || -> Result<(), BoxError> {
                 for root in application.roots() {
                     if let Root::Gateway(gateway) = root {
-                        settings.apply(gateway, &registry);
+                        settings.apply(gateway, &registry)?;
                     }
                 }
+                Ok(())
             }
         };
-        apply();
+        // The server starts with a refused setting, so that the operator can correct it.
+        if let Err(error) = apply() {
+            tracing::error!(%error, "cannot apply a setting of the Gateway");
+        }
         let component = application.component(names::API_SERVER).context("the roots do not include a Gateway")?;
-        component.follow(tasks, move |_| {
-            apply();
-            std::future::ready(Ok(()))
-        });
+        component.follow(tasks, move |_| std::future::ready(apply()));
         Ok(settings)
     }
 
@@ -79,7 +82,8 @@ impl LiveSettings {
         self.account_limits.subscribe()
     }
 
-    fn apply(&self, root: GatewaySpec, registry: &Registry) {
+    /// Applies the other fields even if it refuses one.
+    fn apply(&self, root: GatewaySpec, registry: &Registry) -> Result<(), BoxError> {
         let mut defaults = *self.cluster_defaults.borrow();
         if let Some(limits) = root.account_limits {
             defaults.account_limits = limits.resources();
@@ -92,9 +96,16 @@ impl LiveSettings {
             defaults.scaling = scaling;
         }
         send_if_changed(&self.cluster_defaults, defaults);
-        if let Some(sign_in) = root.sign_in {
-            send_if_changed(&self.gateway_access, Arc::new(access_rules(sign_in, defaults)));
+        let Some(mut sign_in) = root.sign_in else { return Ok(()) };
+        let mut result = Ok(());
+        if sign_in.anyone
+            && let Some(reason) = &self.reason_to_refuse_strangers
+        {
+            sign_in.anyone = false;
+            result = Err(format!("spec.signIn.anyone has no effect, because {reason}").into());
         }
+        send_if_changed(&self.gateway_access, Arc::new(access_rules(sign_in, defaults)));
+        result
     }
 }
 

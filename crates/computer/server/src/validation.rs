@@ -12,8 +12,9 @@ impl Config {
         self.log.validate()?;
         self.domain.as_ref().map_or(Ok(()), Domain::validate)?;
         let admits_anyone = self.gateway.as_ref().is_some_and(|gateway| gateway.sign_in.anyone);
-        if admits_anyone && let Some(domain) = &self.domain {
-            domain.validate_for_strangers(self.ingress.as_ref().and_then(|ingress| ingress.domain.as_deref()))?;
+        if let Some(reason) = self.reason_to_refuse_strangers() {
+            ensure!(!admits_anyone, "with --allow-anyone, {reason}");
+            ensure!(!self.issuers.admits_anyone(), "with `allow-anyone` in --issuers-file, {reason}");
         }
         self.renting.validate()?;
         self.validate_dependencies()?;
@@ -43,6 +44,21 @@ impl Config {
             ingress.validate()?;
         }
         Ok(())
+    }
+
+    /// Returns the reason why the server must not admit every account, if tenants' pages share the console's domain.
+    pub(crate) fn reason_to_refuse_strangers(&self) -> Option<String> {
+        let domain = self.domain.as_ref()?;
+        let ingress_domain = self.ingress.as_ref().and_then(|ingress| ingress.domain.as_deref());
+        let relay_domain = self.renting.ingress_relay.as_ref().map(ingress_relay::RelayUrl::domain);
+        if !ingress_domain.into_iter().chain(relay_domain).any(|parent| domain.is_shared_with(parent)) {
+            return None;
+        }
+        Some(format!(
+            "one stranger's page can put all of {} on the browsers' block lists, including the console; add \
+             --pages-domain with a second registered domain",
+            domain.name
+        ))
     }
 
     /// Rejects a component that needs another one, which is disabled.

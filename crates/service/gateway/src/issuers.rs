@@ -140,6 +140,11 @@ impl Issuers {
         self.0.iter().any(|issuer| issuer.settings.has_rules())
     }
 
+    /// Whether an issuer admits all of its users.
+    pub fn admits_anyone(&self) -> bool {
+        self.0.iter().any(|issuer| issuer.settings.allow_anyone)
+    }
+
     /// Returns a name and a checksum for each issuer, on which replicas must agree. The secrets are not part of it.
     pub fn fingerprints(&self) -> Vec<String> {
         self.0.iter().map(|issuer| issuer.settings.fingerprint()).collect()

@@ -18,25 +18,18 @@ impl Domain {
     /// Rejects a pages domain that would not separate the tenants' pages from the server's own names.
     pub(crate) fn validate(&self) -> Result<()> {
         let Some(pages) = &self.pages else { return Ok(()) };
-        let is_within = |inner: &str, outer: &str| format!(".{inner}").ends_with(&format!(".{outer}"));
         ensure!(
-            !is_within(pages, &self.name) && !is_within(&self.name, pages),
+            !overlaps(pages, &self.name),
             "--pages-domain {pages} overlaps --domain {}; pass a separate domain, or leave the flag out",
             self.name
         );
         Ok(())
     }
 
-    /// Rejects strangers' pages below the console's domain. `ingress_domain` is the parent of the clusters' host names.
-    pub(crate) fn validate_for_strangers(&self, ingress_domain: Option<&str>) -> Result<()> {
+    /// Whether tenants' pages below `parent` share the console's domain, and that domain is public.
+    pub(crate) fn is_shared_with(&self, parent: &str) -> bool {
         let is_private = PRIVATE_SUFFIXES.iter().any(|suffix| self.name.ends_with(suffix));
-        ensure!(
-            is_private || ingress_domain != Some(&self.name),
-            "with --allow-anyone, one stranger's page can put all of {} on the browsers' block lists, including the \
-             console; add --pages-domain with a second registered domain",
-            self.name
-        );
-        Ok(())
+        !is_private && overlaps(parent, &self.name)
     }
 
     /// The host name of the Kubernetes API.
@@ -58,4 +51,9 @@ impl Domain {
     pub fn ingress_relay(&self) -> String {
         format!("vms.{}", self.pages())
     }
+}
+
+fn overlaps(first: &str, second: &str) -> bool {
+    let is_within = |inner: &str, outer: &str| format!(".{inner}").ends_with(&format!(".{outer}"));
+    is_within(first, second) || is_within(second, first)
 }

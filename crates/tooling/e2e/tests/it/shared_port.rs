@@ -1,5 +1,6 @@
 //! One port that serves the console, the Kubernetes API, Ingresses and both relays, with certificate files.
 
+use crate::applications::{patch, wait_for_phase};
 use anyhow::{Context, Result, ensure};
 use atproto::HttpOptions;
 use e2e::gateway::{GatewayEnv, User, block_on, local_network, string};
@@ -84,6 +85,45 @@ async fn start_link_proxy(ticket: Ticket, relay_ca_pem: String) -> Result<u16> {
     let port = listener.local_addr()?.port();
     tokio::spawn(links::dumbpipe::proxy(listener, endpoint.client(ticket)));
     Ok(port)
+}
+
+#[test]
+fn the_live_setting_admits_no_stranger_while_pages_share_the_consoles_domain() -> Result<()> {
+    // The domain counts as public. The URLs to which the test and the server connect are on loopback.
+    const NAME: &str = "localhost";
+    let network = local_network()?;
+    let directory = tempfile::tempdir()?;
+    let port = free_port()?;
+    let certificate = Certificate::new(directory.path(), "all", &[NAME, "*.console.example", "*.vms.console.example"])?;
+    let flags = format!(
+        "--domain=console.example --public-url=https://{NAME}:{port} --link-relay=https://link.{NAME}:{port} \
+         --gateway-listen=127.0.0.1:{port} --ingress-listen=127.0.0.1:{port} --no-acme --plc-url={} \
+         --handle-resolver={} --atproto-allow-network=127.0.0.0/8",
+        network.plc_url(),
+        network.pds_url()
+    );
+    let tls_flags = [certificate.flags("gateway"), certificate.flags("ingress")].concat();
+    let flags: Vec<&str> = flags.split(' ').chain(tls_flags.iter().map(String::as_str)).collect();
+    let gateway = GatewayEnv {
+        env: TestEnv::simulated(&flags)?,
+        url: format!("https://{NAME}:{port}").parse()?,
+        did: format!("did:web:{NAME}%3A{port}"),
+        http: HttpOptions { extra_roots: vec![certificate.issued.cert.der().clone()], ..HttpOptions::loopback() },
+    };
+    let stranger = User::create(&network, "stranger.test")?.tokens();
+    let root = gateway.env.root_kubectl();
+
+    patch(&root, "gateway/gateway", json!({"signIn": {"anyone": true}}))?;
+    let status = wait_for_phase(&root, "gateway/gateway", "Degraded")?["status"].take();
+    ensure!(string(&status["message"])?.contains("add --pages-domain"), "{status}");
+    assert_eq!(gateway.outcome(&stranger, "listClusters", &json!({}))?, "403 Forbidden");
+    gateway.env.stop()?;
+    gateway.env.start()?;
+    assert_eq!(gateway.outcome(&stranger, "listClusters", &json!({}))?, "403 Forbidden");
+    patch(&root, "gateway/gateway", json!({"signIn": {"anyone": false, "accounts": ["stranger.test"]}}))?;
+    wait_for_phase(&root, "gateway/gateway", "Running")?;
+    gateway.call(&stranger, "listClusters", &json!({}))?;
+    gateway.env.teardown()
 }
 
 #[test]

@@ -79,12 +79,25 @@ fn the_domain_satisfies_the_flags_that_need_a_listener_or_a_relay() {
 }
 
 #[test]
+fn an_issuer_that_admits_anyone_needs_a_pages_domain() {
+    let directory = Directory::with_file("domain = 'example.com'");
+    let issuer = "[corp]\nurl = 'https://id.test'\nclient-id = 'a'\nclient-secret-file = 'secret'\nallow-anyone = true";
+    std::fs::write(directory.path("issuers.toml"), issuer).unwrap();
+    std::fs::write(directory.path("secret"), "value").unwrap();
+    let flag = format!("--issuers-file={}", directory.path("issuers.toml").display());
+    assert_error(directory.serve(&[&flag]).unwrap().validate(), "add --pages-domain");
+    directory.serve(&[&flag, "--pages-domain=example.net"]).unwrap().validate().unwrap();
+}
+
+#[test]
 fn the_check_rejects_unusable_names_and_addresses() {
     for (keys, expected) in [
         ("domain = 'a.test'\npages-domain = 'a.test'", "overlaps --domain"),
         ("domain = 'a.test'\npages-domain = 'pages.a.test'", "overlaps --domain"),
         ("domain = 'k8s.a.test'\npages-domain = 'a.test'", "overlaps --domain"),
         ("domain = 'example.com'\nallow-anyone = true", "add --pages-domain"),
+        ("domain = 'example.com'\ningress-domain = 'apps.example.com'\nallow-anyone = true", "add --pages-domain"),
+        ("domain = 'example.com'\ningress-domain = 'example.net'\nallow-anyone = true", "add --pages-domain"),
         ("pages-domain = 'a.test'", "keys are missing: domain"),
         ("domain = 'https://a.test'", "without a scheme"),
         ("domain = 'a.test'\ngateway-listen = ':0'", "a port other than 0"),
