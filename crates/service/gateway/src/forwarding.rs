@@ -193,7 +193,7 @@ impl<C: AccountDirectory + ?Sized> Gateway<C> {
 
     /// Returns the logical cluster of an account's Workspace.
     #[expect(clippy::disallowed_methods, reason = "only the operator writes this Workspace")]
-    async fn account_id(&self, workspace: &str) -> Result<Option<String>> {
+    pub(crate) async fn account_id(&self, workspace: &str) -> Result<Option<String>> {
         let root = self.control_plane.root_client();
         let workspace: Option<Workspace> = root.get("", workspace).await?;
         Ok(workspace.and_then(|workspace| workspace.spec.cluster))

@@ -1,12 +1,13 @@
 //! Describes what a removal or a revocation has ended, and what still grants access.
 
 use atproto::Did;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// The output of `removeMember` and `revokeAllAccess`.
-#[derive(Default, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 pub(crate) struct Report {
     pub(crate) revoked: Vec<Entry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -19,17 +20,17 @@ pub(crate) struct Report {
 }
 
 /// The input of a further `removeMember`, for a cluster that could not be read.
-#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Repeat {
     pub(crate) member: Did,
     pub(crate) cluster: String,
 }
 
 /// A credential, a member or a Kubernetes object.
-#[derive(Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 pub(crate) struct Entry {
-    pub(crate) kind: &'static str,
+    pub(crate) kind: Cow<'static, str>,
     pub(crate) name: String,
     /// The owner, if the entry is in another account than that of the call.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,7 +49,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     pub(crate) fn new(kind: &'static str, name: &str, cluster: Option<&str>) -> Self {
-        Self { kind, name: name.to_owned(), cluster: cluster.map(str::to_owned), ..Self::default() }
+        Self { kind: kind.into(), name: name.to_owned(), cluster: cluster.map(str::to_owned), ..Self::default() }
     }
 }
 

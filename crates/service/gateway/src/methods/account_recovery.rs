@@ -1,12 +1,13 @@
 //! `revokeAllAccess`, which ends all that the thief of a session may have created at the gateway.
 
+pub(crate) mod shared_accounts;
+
 use super::Call;
 use crate::Result;
 use crate::auth::Caller;
-use crate::members::removal::{Disposal, Removal};
 use crate::members::report::{Entry, Report};
 use crate::members::{Grant, LockedAccount, Membership};
-use api::account::{Denial, MemberRole};
+use api::account::Denial;
 use atproto::Did;
 use market::Repository;
 use serde_json::{Value, json};
@@ -26,7 +27,7 @@ pub(crate) async fn revoke_all(Call { caller, .. }: Call) -> Result<Value> {
     // A user whom the operator has suspended must not change the accounts of others.
     if gateway.control_plane.denial(did).await? != Some(Denial::Operator) {
         for membership in gateway.sessions.memberships_of(did).await? {
-            let shared = revoke_in_shared_account(&caller, &membership.owner).await?;
+            let shared = shared_accounts::revoke(gateway, &membership.owner, did).await?;
             report.add_shared(&membership.owner, shared);
         }
     }
@@ -60,26 +61,6 @@ async fn revoke_in_own_account(caller: &Caller, report: &mut Report) -> Result<(
     }
     // A cluster that was being deleted may have been kept with the links that it had before this call.
     gateway.revoke_in_deleted_clusters(account, None, None).await
-}
-
-/// Revokes what the caller has created as an administrator of another account. They keep their role.
-async fn revoke_in_shared_account(caller: &Caller, owner: &Did) -> Result<Report> {
-    let (gateway, did) = (&caller.gateway, &caller.account.did);
-    let mut report = Report::default();
-    let account = gateway.control_plane.account(owner).await?;
-    let Some(account) = account.filter(|account| !account.deleting) else { return Ok(report) };
-    let locked = LockedAccount::new(gateway, &account).await?;
-    // These include the grants for deleted clusters.
-    let grants = gateway.sessions.membership(owner, did).await?.into_iter().flat_map(|own| own.grants);
-    let mut scopes: Vec<Option<String>> = Vec::new();
-    for grant in grants.filter(|grant| grant.role == MemberRole::Admin) {
-        scopes.push(grant.cluster_name().map(str::to_owned));
-    }
-    for scope in scopes {
-        let removal = Removal { previous: None, membership: Membership::new(&account, did.clone()), scope };
-        locked.remove(removal, Disposal::RevokeWithMembers, did, &mut report).await?;
-    }
-    Ok(report)
 }
 
 /// The keys are in the user's repository, whose outage must not block the sign-out.

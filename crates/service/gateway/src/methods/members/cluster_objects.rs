@@ -102,7 +102,7 @@ pub(super) async fn revoke(
                 Ok(true) => report.revoked.push(finding.entry),
                 Ok(false) => report.add_remaining(finding.entry),
                 Err(error) => {
-                    tracing::warn!(did = %caller.account.did, kind = finding.entry.kind, %error, "cannot revoke access");
+                    tracing::warn!(did = %caller.account.did, kind = &*finding.entry.kind, %error, "cannot revoke access");
                     report.add_remaining(finding.entry);
                 }
             }

@@ -83,6 +83,9 @@ fn each_gateway_serves_the_accounts_of_the_other_replica() -> Result<()> {
 
     let [Some((member_handle, _)), Some((_, owner_tokens))] = &users else { anyhow::bail!("a replica has no account") };
     use_shared_account(&gateway, &balancer, owner_tokens, member_handle)?;
+    revoke_all_as_member(&gateway, owner_tokens, member_handle)?;
+    let second_log = std::fs::read_to_string(second.directory().join("serve.log"))?;
+    ensure!(second_log.contains("revoked a token"), "the replica with the account's lock did not revoke the token");
 
     // A login outlasts the replica that started it.
     let (handle, tokens) = users[0].as_ref().context("the leader owns no account")?;
@@ -108,11 +111,7 @@ fn use_shared_account(
 ) -> Result<()> {
     balancer.select(0);
     gateway.call(owner, "addMember", &json!({"member": handle, "role": "view"}))?;
-    let owner_did = string(&gateway.call(owner, "getSession", &json!({}))?["did"])?.parse()?;
-    let Credential::Bearer(token) = gateway.device_login(&gateway.sign_in(handle)?, handle)? else {
-        anyhow::bail!("the login has no bearer token");
-    };
-    let member = Credential::Bearer(::gateway::select_account(&token, Some(&owner_did)));
+    let member = in_account_of(gateway, owner, handle)?;
     let issued = gateway.call(&member, "getKubeconfig", &json!({"name": "mine"}))?;
     let kubectl = gateway.kubectl(&string(&issued["kubeconfig"])?)?;
     let watch = kubectl.stream(&["get", "--raw", "/api/v1/namespaces?watch=true"])?;
@@ -120,6 +119,28 @@ fn use_shared_account(
     ensure!(outcome(&gateway.get(&member, "/k8s/mine/api/v1/secrets")?) == "403 Forbidden");
     ensure!(gateway.call(&member, "deleteSession", &json!({}))?["revokedKubeconfigs"] == 1);
     watch.wait(WAIT_TIMEOUT).map(drop)
+}
+
+/// An administrator of the other replica's account signs out everywhere, and then signs in again.
+fn revoke_all_as_member(gateway: &GatewayEnv, owner: &Credential, handle: &str) -> Result<()> {
+    gateway.call(owner, "addMember", &json!({"member": handle, "role": "admin"}))?;
+    let owner_did = string(&gateway.call(owner, "getSession", &json!({}))?["did"])?;
+    let member = in_account_of(gateway, owner, handle)?;
+    gateway.call(&member, "createToken", &json!({"name": "stolen", "clusters": ["*"]}))?;
+    let report = gateway.call(&member, "revokeAllAccess", &json!({}))?;
+    assert_eq!(report["revoked"], json!([{"kind": "Token", "name": "stolen", "account": owner_did}]));
+    assert_eq!(gateway.call(owner, "listTokens", &json!({}))?["tokens"], json!([]));
+    assert_eq!(gateway.call(owner, "listMembers", &json!({}))?["members"][0]["role"], "admin");
+    gateway.sign_in(handle).map(drop)
+}
+
+/// Returns a session of `handle` that selects the account of `owner`.
+fn in_account_of(gateway: &GatewayEnv, owner: &Credential, handle: &str) -> Result<Credential> {
+    let owner_did = string(&gateway.call(owner, "getSession", &json!({}))?["did"])?.parse()?;
+    let Credential::Bearer(token) = gateway.device_login(&gateway.sign_in(handle)?, handle)? else {
+        anyhow::bail!("the login has no bearer token");
+    };
+    Ok(Credential::Bearer(::gateway::select_account(&token, Some(&owner_did))))
 }
 
 /// Uses each kind of route through the replica that is not `owner`.
