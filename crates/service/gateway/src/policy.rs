@@ -16,6 +16,7 @@ use self::people::People;
 use crate::issuers::AccessLevel;
 use crate::{ErrorKind, Options, Result};
 use atproto::{AtIdentifier, Did, Handle, ResolveError, Resolver, xrpc};
+use market::{AccountStatus, Network};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -286,17 +287,30 @@ impl PolicyChecker {
     }
 
     async fn fetch_vouch(&self, voucher: &AtIdentifier, subject: &Did) -> Result<bool, runtime::BoxError> {
-        let voucher = self.resolver.resolve(&self.listed_did(voucher).await?.into()).await?;
-        let Some(pds) = voucher.document.pds() else { return Ok(false) };
+        let voucher = self.listed_did(voucher).await?;
+        if let Some(is_vouched) = self.read_vouch(&voucher, subject).await? {
+            return Ok(is_vouched);
+        }
+        // A PDS that the voucher has left also reports an absent record. This call resolves the DID again.
+        match Network::new(self.resolver.clone(), None).account_status(&voucher).await? {
+            AccountStatus::Active => Ok(self.read_vouch(&voucher, subject).await? == Some(true)),
+            AccountStatus::Deactivated => Err("the account is deactivated, or is moving to another PDS".into()),
+            AccountStatus::TakenDown | AccountStatus::Deleted | AccountStatus::Tombstoned => Ok(false),
+        }
+    }
+
+    /// Returns `None` if the PDS has no record about `subject`.
+    async fn read_vouch(&self, voucher: &Did, subject: &Did) -> Result<Option<bool>, runtime::BoxError> {
+        let Some(pds) = self.resolver.resolve_did(voucher).await?.pds() else { return Ok(Some(false)) };
         let call = xrpc::Call::query("com.atproto.repo.getRecord")
-            .param("repo", &voucher.did)
+            .param("repo", voucher)
             .param("collection", VOUCH_COLLECTION)
             .param("rkey", subject)
             .max_response_bytes(MAX_VOUCH_BYTES);
         match xrpc::Client::new(self.resolver.http().clone(), pds).call::<Value>(&call).await {
-            Ok(record) => Ok(record["value"].is_object() && record["value"]["kind"] != "denounce"),
+            Ok(record) => Ok(Some(record["value"].is_object() && record["value"]["kind"] != "denounce")),
             // A deactivated repository or the 404 of a proxy is an outage, for which the sweep must revoke nothing.
-            Err(xrpc::Error::Status { error, .. }) if ABSENT_RECORD_ERRORS.contains(&error.as_str()) => Ok(false),
+            Err(xrpc::Error::Status { error, .. }) if ABSENT_RECORD_ERRORS.contains(&error.as_str()) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }

@@ -68,6 +68,27 @@ fn a_deactivated_voucher_is_an_outage_and_no_refusal() -> Result<()> {
 }
 
 #[test]
+fn a_voucher_that_moves_to_another_pds_refuses_no_account() -> Result<()> {
+    let network = local_network()?;
+    let voucher = User::create(&network, "voucher.test")?;
+    let first = User::create(&network, "first.test")?;
+    let second = User::create(&network, "second.test")?;
+    put_vouch(&network, &voucher, &first, "vouch")?;
+    put_vouch(&network, &voucher, &second, "vouch")?;
+    let gateway = GatewayEnv::simulated(&network, &[&format!("--allow-vouched-by={}", voucher.did)])?;
+    // This call caches the DID document that names the first PDS.
+    gateway.call(&first.tokens(), "listClusters", &json!({}))?;
+
+    block_on(network.set_account_state(&voucher.did, atproto_server::AccountState::Migrated))?;
+    assert_eq!(gateway.outcome(&second.tokens(), "listClusters", &json!({}))?, "503 ClusterUnavailable");
+    block_on(network.set_account_state(&voucher.did, atproto_server::AccountState::Active))?;
+    let target = local_network()?;
+    block_on(network.migrate_account(&voucher.did, &target))?;
+    gateway.call(&second.tokens(), "listClusters", &json!({}))?;
+    gateway.env.teardown()
+}
+
+#[test]
 fn the_gateway_is_closed_by_default() -> Result<()> {
     let network = local_network()?;
     let gateway = GatewayEnv::simulated(&network, &[])?;
