@@ -204,8 +204,8 @@ impl Supervisor {
         self.config.reset_scratch_directories()?;
         if result.is_err() && is_isolated {
             eprintln!(
-                "idunn: the trial run's network was closed, and `read_write_paths` were read-only; \
-                 `workload.isolate_trial = false` in the binding opens both"
+                "idunn: the trial run's network was closed, `read_write_paths` were read-only, and `devices` were \
+                 hidden; `workload.isolate_trial = false` in the binding opens them"
             );
         }
         result.map_err(|error| {

@@ -99,6 +99,15 @@ pub(crate) fn check_isolation(driver: &str) {
 }
 
 #[test]
+fn a_trial_run_reaches_no_device_of_the_binding() {
+    let check = "import os; assert bool(open('/dev/zero', 'rb').read(1)) == ('IDUNN_TRIAL' not in os.environ)";
+    let env = TestEnv::with_app(&[("app.py", &PYTHON_APP.replace("# startup", check))], &["--driver", "process"]);
+    env.append(BINDING, "workload.devices = ['/dev/zero']");
+    let output = env.deploy_app();
+    assert!(!output.contains("skipped"), "{output}");
+}
+
+#[test]
 fn a_host_without_isolation_skips_the_trial_run_and_says_so() {
     if !rustix::process::geteuid().is_root() {
         test_support::skip!("only a daemon that is root works without user namespaces");

@@ -8,7 +8,7 @@ use crate::system::user_namespace;
 use os_linux::isolation::{drop_privileges, raise_loopback, set_read_only, unshare};
 use runtime::{IoContext, IoError};
 use rustix::io::Errno;
-use rustix::mount::{mount_bind, mount_bind_recursive};
+use rustix::mount::{MountFlags, mount, mount_bind, mount_bind_recursive};
 use rustix::thread::UnshareFlags;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -24,6 +24,8 @@ const OPEN_SOCKET_DIRECTORIES: [&str; 2] = ["/run/systemd/journal", "/run/system
 pub(super) struct Isolation {
     read_only: Vec<PathBuf>,
     read_write: Vec<PathBuf>,
+    #[serde(default)]
+    devices: Vec<PathBuf>,
 }
 
 impl Isolation {
@@ -33,11 +35,13 @@ impl Isolation {
         workload.isolates_trial().then(|| Self {
             read_only: paths(&workload.read_only_paths),
             read_write: paths(&workload.read_write_paths),
+            devices: paths(&workload.devices),
         })
     }
 
-    /// Leaves this single-threaded process with a private loopback interface, without the host's Unix sockets, and with
-    /// read-only access to the granted paths. After an error, the process must not start the program.
+    /// Leaves this single-threaded process with a private loopback interface, without the host's Unix sockets and the
+    /// granted devices, and with read-only access to the granted paths. After an error, the process must not start the
+    /// program.
     pub(super) fn enter(&self, state_dir: &Path) -> Result<(), IoError> {
         // The kernel lists only the sockets of the current network namespace.
         let sockets = self.find_sockets().context("list the host's Unix sockets")?;
@@ -51,10 +55,10 @@ impl Isolation {
             remount(state_dir, false).with_context(|| format!("make {} writable", state_dir.display()))?;
         }
         // A socket with a path is reachable from every network namespace, and also through a read-only mount.
-        for socket in sockets {
-            match mount_bind("/dev/null", &socket) {
+        for path in sockets.iter().chain(&self.devices) {
+            match hide(path) {
                 Err(Errno::NOENT) => {}
-                result => result.with_context(|| format!("hide {}", socket.display()))?,
+                result => result.with_context(|| format!("hide {}", path.display()))?,
             }
         }
         let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
@@ -75,6 +79,15 @@ impl Isolation {
             !stays_open && path.metadata().is_ok_and(|metadata| metadata.file_type().is_socket())
         });
         Ok(paths)
+    }
+}
+
+/// Replaces a directory with an empty one, and any other file with `/dev/null`.
+fn hide(path: &Path) -> Result<(), Errno> {
+    if path.is_dir() {
+        mount("tmpfs", path, "tmpfs", MountFlags::RDONLY, c"mode=755")
+    } else {
+        mount_bind("/dev/null", path)
     }
 }
 
