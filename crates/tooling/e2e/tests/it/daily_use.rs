@@ -155,3 +155,19 @@ mod long {
         env.teardown()
     }
 }
+
+#[test]
+fn a_wait_for_a_server_without_its_store_names_the_cause() -> Result<()> {
+    let mut etcd = e2e::stores::Etcd::start(1)?;
+    let cli = Cli::new(Artifacts::from_environment()?)?;
+    let mut env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
+    env.stop()?;
+    env.run(&["admin", "store", "migrate", "--to", &etcd.url()])?;
+    env.set_flags(&["--no-prepare", "--store", &etcd.url()]);
+    env.start()?;
+    etcd.stop_member(0);
+    let line = format!("cluster list --local --state {}", env.directory().join("state").display());
+    on_terminal(&cli, &line, &[])?.wait_for_output("plane: the store is unavailable", WAIT_TIMEOUT)?;
+    etcd.restart_member(0)?;
+    env.teardown()
+}

@@ -290,7 +290,11 @@ pub async fn wait_for_server(paths: &Paths) -> Result<Client> {
             };
             ensure!(started.elapsed() < START_TIMEOUT, "the control plane is not responding ({cause:#}): {holder}");
         }
-        progress.update("waiting for the control plane");
+        // A server that responds names its problem, such as an unavailable store.
+        match cause.downcast_ref::<ClientError>().and_then(ClientError::api) {
+            Some(error) if error.code == 503 => progress.update(&format!("waiting for the control plane: {error}")),
+            _ => progress.update("waiting for the control plane"),
+        }
         tokio::time::sleep(super::POLL_INTERVAL).await;
     }
 }
