@@ -82,10 +82,14 @@ pub fn logical_cluster_name(account: Option<&str>, name: &str, uid: &str) -> Str
 
 /// Returns the name of the Cluster that has this logical cluster, unless that name may have been shortened.
 pub fn cluster_name_of(logical_cluster: &str) -> Option<&str> {
+    let may_be_shortened = logical_cluster.len() >= MAX_LOGICAL_NAME;
+    if may_be_shortened {
+        return None;
+    }
     let workspace = workspace_of(logical_cluster);
     let workspace_length = if workspace == ROOT { 0 } else { workspace.len() + 1 };
     let length = logical_cluster.len().checked_sub(workspace_length + INSTANCE_DIGITS + 1)?;
-    logical_cluster.get(..length).filter(|_| logical_cluster.len() < MAX_LOGICAL_NAME)
+    logical_cluster.get(..length)
 }
 
 /// Whether `name` has the form that [`logical_cluster_name`] returns, on this server or on another one.

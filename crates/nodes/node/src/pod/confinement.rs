@@ -11,7 +11,8 @@ pub(super) fn check(pod: &PodSpec, container: &Container) -> Result<(), Unsuppor
     if pod.host_users == Some(false) {
         return Err(Unsupported("hostUsers: false"));
     }
-    let (own, shared) = (container.security_context.as_ref(), pod.security_context.as_ref());
+    let own = container.security_context.as_ref();
+    let shared = pod.security_context.as_ref();
     let app_armor = own.and_then(|own| own.app_armor_profile.as_ref()).or_else(|| shared?.app_armor_profile.as_ref());
     if app_armor.is_some_and(|profile| profile.type_ != "Unconfined") {
         return Err(Unsupported("securityContext.appArmorProfile"));
