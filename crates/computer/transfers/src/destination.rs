@@ -25,13 +25,20 @@ pub(super) struct Protections {
 impl Protections {
     /// A copy has the data and the secrets of a cluster that may still run, and inherits none of its openings.
     pub(super) const COPY: Self = Self { is_private: true, blocks_outbound: true, suspends_cron_jobs: true };
+    pub(super) const NONE: Self = Self { is_private: false, blocks_outbound: false, suspends_cron_jobs: false };
+    pub(super) const PRIVATE: Self = Self { is_private: true, ..Self::NONE };
 
     /// Those of a cluster that returns under its own name. Its CronJobs are as the backup has them.
-    pub(super) fn of_returning(saved: &Cluster, has_become_private: bool) -> Self {
+    pub(super) fn of_returning(saved: &Cluster) -> Self {
+        Self { is_private: saved.is_private(), blocks_outbound: saved.blocks_outbound(), suspends_cron_jobs: false }
+    }
+
+    /// Those that either set has.
+    pub(super) fn union(self, other: Self) -> Self {
         Self {
-            is_private: saved.is_private() || has_become_private,
-            blocks_outbound: saved.blocks_outbound(),
-            suspends_cron_jobs: false,
+            is_private: self.is_private || other.is_private,
+            blocks_outbound: self.blocks_outbound || other.blocks_outbound,
+            suspends_cron_jobs: self.suspends_cron_jobs || other.suspends_cron_jobs,
         }
     }
 
@@ -95,11 +102,10 @@ mod tests {
     #[test]
     fn a_returning_cluster_is_as_it_was() {
         let mut saved = Cluster::default();
-        let open = Protections { is_private: false, blocks_outbound: false, suspends_cron_jobs: false };
-        assert_eq!(Protections::of_returning(&saved, false), open);
+        assert_eq!(Protections::of_returning(&saved), Protections::NONE);
         saved.metadata.annotations = Some([(api::outbound::ANNOTATION.to_owned(), "block".to_owned())].into());
         assert_eq!(
-            Protections::of_returning(&saved, true),
+            Protections::of_returning(&saved).union(Protections::PRIVATE),
             Protections { suspends_cron_jobs: false, ..Protections::COPY }
         );
     }

@@ -217,14 +217,16 @@ impl Transfers {
         restore: Restore,
     ) -> Result<Cluster, ApiError> {
         let runtime = Handle::current();
-        let is_copy = restore.creates_copy();
-        let has_become_private = !is_copy && self.has_become_private(repository, source, &restore)?;
+        let added = if restore.creates_copy() {
+            Protections::COPY
+        } else {
+            self.last_protections(repository, source, &restore)?
+        };
         let (object, content, data) = self.download(repository, source, &restore)?;
         let spec = (restore.filter)(settings(&object)?).map_err(ApiError::bad_request)?;
         let mut cluster = runtime.block_on(self.new_cluster(destination, spec, content.base_uid()))?;
         cluster.set_content(content);
-        let defaults = if is_copy { Protections::COPY } else { Protections::of_returning(&object, has_become_private) };
-        destination.configure(&mut cluster, defaults);
+        destination.configure(&mut cluster, Protections::of_returning(&object).union(added));
         let _staging = self.staging.begin(cluster.logical_cluster());
         runtime.block_on(secrets::require_available(&self.vaults, cluster.logical_cluster()))?;
         self.fill_and_publish(cluster, data)

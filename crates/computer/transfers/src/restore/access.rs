@@ -1,11 +1,12 @@
-//! Keeps a restore from making data public.
+//! Keeps a restore from making data public, and from allowing outbound connections.
 //!
-//! A cluster that returns under its own name is private if it was at the time of the backup, or when it was deleted. If
-//! that is unknown, it is private too. An existing cluster keeps its access in a restore in place.
+//! A cluster that returns under its own name has the protections that it had at the time of the backup, and those that it
+//! had when it was deleted. If the latter are unknown, it is private. An existing cluster keeps its own in a restore in
+//! place.
 
 use super::Restore;
 use super::catalog::Source;
-use crate::Transfers;
+use crate::{Protections, Transfers};
 use api::Cluster;
 use api::access::AccessMode;
 use apimachinery::status::ApiError;
@@ -14,44 +15,44 @@ use gateway::RestoreRequest;
 use tokio::runtime::Handle;
 
 impl Transfers {
-    /// Whether the last state of a restore's source is private or unknown. This function blocks.
-    pub(super) fn has_become_private(
+    /// Returns the protections that a restore's source may have gained since the backup. This function blocks.
+    pub(super) fn last_protections(
         &self,
         repository: &Repository,
         source: &Source,
         restore: &Restore,
-    ) -> Result<bool, ApiError> {
+    ) -> Result<Protections, ApiError> {
         let Restore { source_workspace, request, .. } = restore;
-        if request.access.is_some() {
-            return Ok(false);
+        if request.access.is_some() && request.outbound.is_some() {
+            return Ok(Protections::NONE);
         }
         let existing = Handle::current().block_on(self.find_cluster(source_workspace, &request.source))?;
         if let Some(cluster) = existing
             && cluster.status.logical_cluster.as_ref() == Some(&source.logical_cluster)
         {
-            return Ok(cluster.is_private());
+            return Ok(Protections::of_returning(&cluster));
         }
         // Damage to the newest backup is a common reason to choose an earlier one, so the restore continues.
-        Ok(self.is_private_in_newest_backup(repository, source, restore).unwrap_or_else(|error| {
+        Ok(self.protections_in_newest_backup(repository, source, restore).unwrap_or_else(|error| {
             let cluster = &source.logical_cluster;
             tracing::warn!(cluster, %error, "cannot read the last access mode of a deleted cluster; its restore is private");
-            true
+            Protections::PRIVATE
         }))
     }
 
-    fn is_private_in_newest_backup(
+    fn protections_in_newest_backup(
         &self,
         repository: &Repository,
         source: &Source,
         restore: &Restore,
-    ) -> Result<bool, ApiError> {
+    ) -> Result<Protections, ApiError> {
         let backup = Handle::current().block_on(self.find_newest_backup(repository, source, restore))?;
         if backup == source.backup {
-            return Ok(false);
+            return Ok(Protections::NONE);
         }
         let newest = Source { backup, logical_cluster: source.logical_cluster.clone() };
         let (object, ..) = self.download(repository, &newest, restore)?;
-        Ok(object.is_private())
+        Ok(Protections::of_returning(&object))
     }
 
     /// Returns the ID of the newest backup or moment that has the source's logical cluster, or may have it. IDs sort by

@@ -152,7 +152,7 @@ impl Transfers {
         }
         let annotations = returning_annotations(&deleted, &taken_hosts, &self.kept.revocations(&kept.files).await?);
         cluster.add_metadata(deleted.metadata.labels.clone().unwrap_or_default(), annotations);
-        destination.configure(&mut cluster, Protections::of_returning(&deleted, false));
+        destination.configure(&mut cluster, Protections::of_returning(&deleted));
         if let Some(mode) = destination.options.access {
             cluster.set_access_mode(mode);
         }

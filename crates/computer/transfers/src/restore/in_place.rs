@@ -121,13 +121,13 @@ impl Transfers {
         let name = &source.logical_cluster;
         let in_progress = || ApiError::new(409, "Conflict", "another restore of this cluster is in progress");
         let _staging = self.staging.try_begin(name).ok_or_else(in_progress)?;
-        let has_become_private = self.has_become_private(repository, source, &restore)?;
+        let last_protections = self.last_protections(repository, source, &restore)?;
         let (deleted, content, data) = self.download(repository, source, &restore)?;
         let spec = destination.spec((restore.filter)(settings(&deleted)?).map_err(ApiError::bad_request)?);
         let cluster = self.registry.returning_cluster(&destination.workspace, &deleted, spec, content.base_uid());
         let mut cluster = runtime.block_on(cluster)?;
         cluster.set_content(content);
-        destination.configure(&mut cluster, crate::Protections::of_returning(&deleted, has_become_private));
+        destination.configure(&mut cluster, crate::Protections::of_returning(&deleted).union(last_protections));
         runtime.block_on(secrets::require_available(&self.vaults, name))?;
         match runtime.block_on(cluster.claim_name()) {
             Ok(()) => self.fill_and_publish(cluster, data),

@@ -127,11 +127,14 @@ mod long {
         let env = &fixture.gateway.env;
         cli.output("cluster create shop")?;
         cli.output("cluster create blog")?;
+        cli.output("cluster create worker")?;
         let first = back_up(env)?;
         cli.output("cluster update shop --access private")?;
+        cli.output("cluster update worker --outbound block")?;
         let second = back_up(env)?;
         cli.output("cluster delete shop")?;
         cli.output("cluster delete blog")?;
+        cli.output("cluster delete worker")?;
         cli.output("cluster create other")?;
         back_up(env)?;
         let check = |source: &str, flags: &str, access: &str| -> Result<()> {
@@ -143,6 +146,9 @@ mod long {
         };
         check("shop", "", "private")?;
         check("blog", "", "public")?;
+        cli.output(&format!("cluster restore worker --backup {first}"))?;
+        ensure!(cli.output("cluster get worker")?.contains("--outbound block"));
+        cli.output("cluster delete worker")?;
 
         // Without its catalogs, the backup is still listed. Without its manifest, it is not.
         for directory in ["catalogs", "backups"] {
