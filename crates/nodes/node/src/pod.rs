@@ -14,6 +14,7 @@ pub(crate) mod host_paths;
 pub(crate) mod manager;
 pub(crate) mod model;
 mod mounts;
+mod node_control;
 pub(crate) mod node_engine;
 pub(crate) mod persistent;
 pub(crate) mod plan;

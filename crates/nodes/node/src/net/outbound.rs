@@ -33,7 +33,7 @@ static CURRENT: OnceLock<Arc<Outbound>> = OnceLock::new();
 pub(crate) async fn connect(target: impl ToSocketAddrs) -> io::Result<TcpStream> {
     let mut addresses: Vec<SocketAddr> = tokio::net::lookup_host(target).await?.collect();
     if let Some(outbound) = CURRENT.get()
-        && *outbound.is_blocked.borrow()
+        && outbound.is_blocked()
     {
         addresses.retain(|address| rules::is_inside(&outbound.config, address.ip()));
         if addresses.is_empty() {
@@ -100,6 +100,11 @@ impl Outbound {
         })
     }
 
+    /// The last setting that the server has stated.
+    pub(crate) fn is_blocked(&self) -> bool {
+        *self.is_blocked.borrow()
+    }
+
     /// Returns when the rules cover a Pod, whose containers must not start before. A Pod without an `address` uses the
     /// node's network.
     pub(crate) async fn admit(&self, pod: &Pod, address: Option<Ipv4Addr>) -> Result<(), BoxError> {
@@ -112,7 +117,7 @@ impl Outbound {
             self.kernel.lock().has_host_network_pods = true;
         }
         // The owner may have allowed the connections just before this Pod was created.
-        if *self.is_blocked.borrow() {
+        if self.is_blocked() {
             self.refresh().await;
         }
         let written = self.write_rules().await;
@@ -134,7 +139,7 @@ impl Outbound {
             let _thaw_guard = tokio::select! {
                 _ = heartbeats.changed() => {
                     let stated = heartbeats.borrow_and_update().blocks_outbound();
-                    if stated.is_some_and(|stated| stated != *self.is_blocked.borrow()) {
+                    if stated.is_some_and(|stated| stated != self.is_blocked()) {
                         self.refresh().await;
                     }
                     None

@@ -6,6 +6,7 @@ use super::context::{Context, hostname};
 use super::env::{self, build_environment, service_variables};
 use super::env_files;
 use super::model::find_container;
+use super::node_control;
 use super::probe::{self, Target};
 use super::resources;
 use super::sandbox::PodSandbox;
@@ -271,6 +272,11 @@ async fn build_spec(
     let pod = &*job.pod;
     let pod_spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
     super::confinement::check(pod_spec, spec).map_err(|error| error.to_string())?;
+    let outbound = context.network.as_ref().and_then(|network| network.outbound.as_ref());
+    let blocks_outbound = outbound.is_some_and(|outbound| outbound.is_blocked());
+    if blocks_outbound {
+        node_control::check(pod_spec, spec).map_err(|error| error.to_string())?;
+    }
     let uid = pod.metadata.uid.clone().unwrap_or_default();
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
     let pod_name = pod.metadata.name.clone().unwrap_or_default();
@@ -296,7 +302,10 @@ async fn build_spec(
     if let Some(user) = apps::image_user(pod, &spec.name).map_err(|error| error.to_string())? {
         user.clone_into(&mut image.config.user);
     }
-    let (user, security) = resolve_security(pod, spec, &image)?;
+    let (user, mut security) = resolve_security(pod, spec, &image)?;
+    if blocks_outbound && pod_spec.host_network == Some(true) {
+        security.drop_capabilities.extend(node_control::NETWORK_CAPABILITIES.map(str::to_owned));
+    }
     let shared_namespaces = shared_namespaces(context, pod, &spec.name, &job.sandbox).await?;
     if let Some(signal) = spec.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()) {
         image.config.stop_signal = signal;

@@ -1,0 +1,99 @@
+//! Keeps the containers of a cluster that blocks outbound connections from changing or bypassing the node's rules. Does
+//! no I/O.
+
+use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
+
+/// A container cannot reach beyond its own namespaces with these capabilities.
+const CONFINED_CAPABILITIES: &[&str] = &[
+    "AUDIT_WRITE",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "IPC_LOCK",
+    "IPC_OWNER",
+    "KILL",
+    "LEASE",
+    "NET_BIND_SERVICE",
+    "NET_BROADCAST",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+    "SYS_NICE",
+    "SYS_PTRACE",
+    "SYS_RESOURCE",
+];
+/// These are confined only in a Pod with its own network. On the node's network, a packet socket bypasses the rules.
+pub(super) const NETWORK_CAPABILITIES: [&str; 2] = ["NET_ADMIN", "NET_RAW"];
+
+/// A setting with which a container controls its node.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the cluster opens no outside connections, and a container with {0} could open them; \
+     `cluster update NAME --outbound allow` lets it start"
+)]
+pub(super) struct ControlsNode(String);
+
+pub(super) fn check(pod: &PodSpec, container: &Container) -> Result<(), ControlsNode> {
+    let security = container.security_context.as_ref();
+    if security.is_some_and(|security| security.privileged == Some(true)) {
+        return Err(ControlsNode("privileged: true".to_owned()));
+    }
+    if pod.host_pid == Some(true) {
+        return Err(ControlsNode("hostPID: true".to_owned()));
+    }
+    let added = security.and_then(|security| security.capabilities.as_ref()?.add.as_deref());
+    for capability in added.unwrap_or_default() {
+        let upper_case = capability.to_ascii_uppercase();
+        let name = upper_case.strip_prefix("CAP_").unwrap_or(&upper_case);
+        let is_for_own_network = NETWORK_CAPABILITIES.contains(&name) && pod.host_network != Some(true);
+        if !CONFINED_CAPABILITIES.contains(&name) && !is_for_own_network {
+            return Err(ControlsNode(format!("the capability {name}")));
+        }
+    }
+    let writes_to_node = |mount: &VolumeMount| {
+        let volume = pod.volumes.iter().flatten().find(|volume| volume.name == mount.name);
+        volume.is_some_and(|volume| volume.host_path.is_some()) && mount.read_only != Some(true)
+    };
+    if container.volume_mounts.iter().flatten().any(writes_to_node) {
+        return Err(ControlsNode("a writable hostPath".to_owned()));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_container_that_controls_its_node_is_refused() {
+        let add = |names: &[&str]| json!({"securityContext": {"capabilities": {"add": names}}});
+        let host_path = json!({"volumes": [{"name": "v", "hostPath": {"path": "/etc/localtime"}}]});
+        let mount = |read_only| json!({"volumeMounts": [{"name": "v", "mountPath": "/v", "readOnly": read_only}]});
+        for (mut pod, mut container, refused_setting) in [
+            (json!({}), json!({}), None),
+            (json!({}), json!({"securityContext": {"privileged": true}}), Some("privileged")),
+            (json!({"hostPID": true}), json!({}), Some("hostPID")),
+            (json!({}), add(&["IPC_LOCK", "cap_sys_nice", "NET_ADMIN"]), None),
+            (json!({}), add(&["CHOWN", "cap_sys_admin"]), Some("SYS_ADMIN")),
+            (json!({}), add(&["ALL"]), Some("ALL")),
+            (json!({"hostNetwork": true}), json!({}), None),
+            (json!({"hostNetwork": true}), add(&["NET_RAW"]), Some("NET_RAW")),
+            (host_path.clone(), mount(true), None),
+            (host_path, mount(false), Some("hostPath")),
+            (json!({"volumes": [{"name": "v", "emptyDir": {}}]}), mount(false), None),
+        ] {
+            container["name"] = "main".into();
+            pod["containers"] = json!([container]);
+            let spec: PodSpec = test_support::from_value(pod.clone()).unwrap();
+            match (check(&spec, &spec.containers[0]), refused_setting) {
+                (Ok(()), None) => {}
+                (Err(ControlsNode(setting)), Some(expected)) if setting.contains(expected) => {}
+                (result, _) => panic!("{pod}: {result:?}"),
+            }
+        }
+    }
+}
