@@ -24,6 +24,7 @@ mod cluster_secrets;
 mod components;
 pub mod config;
 pub mod doctor;
+mod drill;
 mod exhausted_accounts;
 mod gateway;
 mod handle;

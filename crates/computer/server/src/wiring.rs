@@ -192,6 +192,9 @@ impl Core {
         tasks: &mut TaskSet,
     ) -> Result<Controllers> {
         self.application.begin_startup();
+        if transfers::backups::is_drill(&*self.storage.store).await? {
+            crate::drill::block_clusters(&self.api.client, shards).await?;
+        }
         let link = link::open(self, tasks).await?;
         let informers = self.informers(shards);
         let mut market = None;

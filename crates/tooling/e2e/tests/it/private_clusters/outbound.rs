@@ -76,6 +76,33 @@ fn the_server_calls_no_outside_webhook_or_vault_for_a_copy() -> Result<()> {
     env.teardown()
 }
 
+#[test]
+fn a_drill_copy_blocks_each_cluster_until_it_is_opened() -> Result<()> {
+    let env = e2e::TestEnv::simulated(&[])?;
+    env.cluster("shop", &[])?;
+    env.run(&["cluster", "fork", "shop", "staging", "--outbound=allow"])?;
+    let backup = env.directory().join("server.backup").display().to_string();
+    env.run(&["admin", "backup", &backup])?;
+    let key = env.directory().join("state/encryption.key");
+    let mut drill = e2e::TestEnv::without_server(e2e::Artifacts::from_environment()?, &[])?;
+    drill.set_mode(Mode::InProcess)?;
+    drill.run(&["admin", "restore", &backup, &format!("--encryption-key-file={}", key.display()), "--drill"])?;
+    std::fs::copy(key, drill.directory().join("state/encryption.key"))?;
+    let is_blocked = |server: &e2e::TestEnv, cluster: &str| {
+        anyhow::Ok(server.run(&["cluster", "get", cluster])?.contains("--outbound block"))
+    };
+
+    drill.start()?;
+    ensure!(is_blocked(&drill, "shop")? && is_blocked(&drill, "staging")?);
+    drill.run(&["cluster", "update", "staging", "--outbound=allow"])?;
+    drill.stop()?;
+    drill.start()?;
+    ensure!(is_blocked(&drill, "shop")? && !is_blocked(&drill, "staging")?);
+    ensure!(!is_blocked(&env, "shop")?);
+    drill.teardown()?;
+    env.teardown()
+}
+
 mod long {
     use super::*;
 
@@ -99,6 +126,9 @@ mod long {
             )?;
         }
         kubectl.wait(&["pods", "--all"], "--for=condition=Ready")?;
+        let overrides = r#"--overrides={"spec":{"terminationGracePeriodSeconds":0}}"#;
+        kubectl.run_ok(&["run", "root", "--image", IMAGE, "--privileged", overrides, "--", "sleep", "9999"])?;
+        kubectl.until("pod/root", |pod| pod["status"].to_string().contains("--outbound allow"))?;
         let succeeds = |pod: &str, script: &str| {
             anyhow::Ok(kubectl.run(&["exec", pod, "--", "sh", "-c", script])?.status.success())
         };
@@ -120,6 +150,7 @@ mod long {
 
         env.run(&["cluster", "update", "copy", "--outbound=allow"])?;
         wait_until_calls(true)?;
+        kubectl.wait(&["pod/root"], "--for=condition=Ready")?;
         env.run(&["cluster", "update", "copy", "--outbound=block"])?;
         wait_until_calls(false)?;
 
