@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 
 /// The variables in these keys select a version or a port of the host, and each run may choose another.
 const KEYS_WITHOUT_VALUES: [&str; 3] = ["build", "image", "ports"];
-/// A variable with one of these words in its name holds a secret.
-const SECRET_WORDS: [&str; 7] = ["CREDENTIAL", "KEY", "PASS", "PWD", "PRIVATE", "SECRET", "TOKEN"];
+/// A variable whose name ends with one of these words holds a secret.
+const SECRET_WORDS: [&str; 7] = ["CREDENTIALS", "KEY", "PASS", "PASSWORD", "PWD", "SECRET", "TOKEN"];
 /// A shorter value is a part of many texts by chance.
 const MIN_SECRET_BYTES: usize = 6;
 
@@ -61,7 +61,9 @@ pub(super) fn record(input: &Input, written: &Value, service: &mut Service) {
 pub(super) fn check_visible_fields(input: &Input, written: &Value, service: &Service, findings: &mut Findings) {
     let variables_in = |field: &Value, value: Option<&str>| -> BTreeSet<String> {
         if !written.is_null() {
-            return names_in(&field.to_string());
+            let mut names = names_in(&field.to_string());
+            names.retain(|name| input.variables.get(name).is_some_and(|value| !value.is_empty()));
+            return names;
         }
         let value = value.unwrap_or_default().to_lowercase();
         let is_part = |part: &str| part.len() >= MIN_SECRET_BYTES && value.contains(&part.to_lowercase());
@@ -76,7 +78,7 @@ pub(super) fn check_visible_fields(input: &Input, written: &Value, service: &Ser
     }
     for (key, value) in [("user", &service.user), ("hostname", &service.hostname)] {
         for name in variables_in(&written[key], value.as_deref()) {
-            if SECRET_WORDS.iter().any(|word| name.to_uppercase().contains(word)) {
+            if SECRET_WORDS.iter().any(|word| name.to_uppercase().ends_with(word)) {
                 findings.refuse(format!(
                     "viewers can read `{key}`, which has the value of {name}; if that is no secret, write the value itself"
                 ));
@@ -110,9 +112,10 @@ mod tests {
     #[test]
     fn no_secret_reaches_a_field_that_viewers_read() {
         let Some(fixture) = Fixture::new() else { return };
-        fixture.write(".env", "API_TOKEN=correct-horse\nCHECK_=battery-staple\nID_=1000\n");
+        fixture.write(".env", "API_TOKEN=correct-horse\nCHECK_=battery-staple\nID_=1000\nVALKEY_UID=999\n");
         for (keys, is_refused) in [
             ("x-socialweb: {health_path: '/up/${CHECK_}'}", true),
+            ("user: '${VALKEY_UID}', x-socialweb: {health_path: '${BASE_:-}/up'}", false),
             ("user: '${API_TOKEN}'", true),
             ("hostname: 'web-${API_TOKEN}'", true),
             ("user: '${ID_}', hostname: 'web-${ID_}', x-socialweb: {health_path: /up}", false),

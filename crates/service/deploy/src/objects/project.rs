@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 pub(crate) const PROJECT_LABEL: &str = "socialweb.computer/project";
 /// The annotation of a Pod template with its [`Image`](crate::project::Image).
 pub(crate) const IMAGE_ANNOTATION: &str = "socialweb.computer/image";
-/// The annotation of a Pod template with its [`Service::given_variables`], separated by commas.
+/// The annotation of a Pod template with its [`Service::given_variables`] in JSON.
 pub(crate) const GIVEN_VARIABLES_ANNOTATION: &str = "socialweb.computer/given-variables";
 const SECRET_KEY_PREFIX: &str = ".secret-";
 const MAX_KEY_NAME_CHARS: usize = 64;
@@ -50,8 +50,7 @@ pub(super) fn edit_template(template: &mut Value, index: usize, settings: &Setti
     set_annotation(template, ALIASES_ANNOTATION, &aliases.join(","));
     set_annotation(template, ONCE_ANNOTATION, if service.runs_once { "true" } else { "" });
     set_annotation(template, IMAGE_ANNOTATION, &json!(service.image).to_string());
-    let given: Vec<&str> = service.given_variables.iter().map(String::as_str).collect();
-    set_annotation(template, GIVEN_VARIABLES_ANNOTATION, &given.join(","));
+    set_annotation(template, GIVEN_VARIABLES_ANNOTATION, &json!(service.given_variables).to_string());
 
     let pod = &mut template["spec"];
     // A Pod then reaches itself by the service's name before it is ready, and keeps its host name through a sleep.

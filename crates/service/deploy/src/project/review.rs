@@ -94,13 +94,20 @@ fn check_unset_variables(update: &Update<'_>, cluster: &Cluster) -> Result<(), E
         return Ok(());
     }
     let given = annotation(&update.before(Kind::Deployment)["spec"]["template"], GIVEN_VARIABLES_ANNOTATION);
-    let is_empty = |secret: &Value, key: &str| text(&secret["data"][key]).is_empty();
     // A deleted service and a release of version 0.1.5 have only their values.
-    let is_emptied =
-        |key: &str| !is_empty(update.before(Kind::Secret), key) && is_empty(update.after(Kind::Secret), key);
+    let given: Option<Vec<String>> = serde_json::from_str(given).ok();
+    let is_replaced = |key: &String| {
+        let deployed = text(&update.before(Kind::Secret)["data"][key]);
+        !deployed.is_empty() && deployed != text(&update.after(Kind::Secret)["data"][key])
+    };
     let mut lost = Vec::new();
     for (variable, keys) in &service.unset_variables {
-        if given.split_terminator(',').any(|name| name == variable) || keys.iter().any(|key| is_emptied(key)) {
+        let is_lost = match &given {
+            Some(given) if !given.contains(variable) => false,
+            Some(_) if keys.is_empty() => !update.is_unchanged(),
+            _ => keys.iter().any(is_replaced),
+        };
+        if is_lost {
             lost.push(variable.as_str());
         }
     }

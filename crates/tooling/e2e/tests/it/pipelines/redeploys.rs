@@ -20,6 +20,8 @@ fn an_unset_variable_does_not_replace_a_deployed_value_with_its_default() -> Res
     });
     write_project(&cli.home().join("shop"), &json!({"services": {"worker": worker}}), "")?;
     let deploy = |variables: &[(&str, &str)]| cli.run_with_env("deploy ./shop --no-wait", variables);
+    deploy(&[("MAIL_", "a"), ("PASSWORD_", "b"), ("LOG_", "info")])?.ok()?;
+    // The default of `LOG_` equals its deployed value.
     deploy(&[("MAIL_", "a"), ("PASSWORD_", "b")])?.ok()?;
     deploy(&[])?.expect_error("worker would lose a deployed value, because this run lacks MAIL_, PASSWORD_;")?;
     deploy(&[("MAIL_", ""), ("PASSWORD_", "b")])?.ok()?;
