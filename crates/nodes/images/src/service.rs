@@ -234,19 +234,10 @@ impl ImageService {
         let architecture = self.architecture(node).await?;
         let kept = self.kept(&node.cluster);
         let attachments = kept.attachments();
-        let found = blocking(move || {
-            let Some(pinned) = find_image(&kept, &name, architecture)? else { return Ok(None) };
-            let is_imported = pinned.path == kept.store.imported.rootfs_path(&pinned.image.rootfs);
-            let can_be_pulled = !is_imported && kept.entries().unwrap_or_default().iter().all(|entry| entry.id != name);
-            Ok(Some((pinned, can_be_pulled)))
-        });
+        let found = blocking(move || find_image(&kept, &name, architecture));
         let internal = |error: Error| ApiError::internal(error_message(&error));
-        let Some((mut pinned, can_be_pulled)) = found.await.map_err(internal)? else { return Ok(None) };
-        let is_user_known =
-            self.correct_user(&node.cluster, &mut pinned.image, architecture).await.map_err(internal)?;
-        if !is_user_known && can_be_pulled {
-            return Ok(None);
-        }
+        let Some(mut pinned) = found.await.map_err(internal)? else { return Ok(None) };
+        self.correct_user(&node.cluster, &mut pinned.image, architecture).await.map_err(internal)?;
         let image = pinned.image.clone();
         let recorded = blocking(move || {
             for name in &spec_names {

@@ -15,26 +15,24 @@ use super::ImageService;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ImageService {
-    /// Sets the user of an image that the cluster may use. Returns false if only a pull with the Pod's credentials can
-    /// tell it. While the registry is unavailable, the image stays as it is.
+    /// Sets the user of an image that the cluster may use. If the registry is unavailable or needs the Pod's
+    /// credentials, the image stays as it is until its next pull, because a Pod that used to start must still start.
     pub(super) async fn correct_user(
         &self,
         cluster: &str,
         image: &mut Image,
         architecture: Architecture,
-    ) -> Result<bool, Error> {
-        let Some(repo_digest) = image.repo_digest.clone() else { return Ok(true) };
+    ) -> Result<(), Error> {
+        let Some(repo_digest) = image.repo_digest.clone() else { return Ok(()) };
         if !image.config.user.is_empty() {
-            return Ok(true);
+            return Ok(());
         }
         let caches = self.caches(cluster);
         let name = repo_digest.clone();
         if blocking(move || Ok::<_, Error>(caches.iter().any(|cache| cache.is_stale(&name, architecture)))).await? {
             let read = timeout(READ_TIMEOUT, Box::pin(self.read_again(cluster, &repo_digest, architecture))).await;
-            if let Ok(Err(error)) = read
-                && !error.is_registry_unavailable()
-            {
-                return Ok(false);
+            if let Ok(Err(error)) = read {
+                tracing::warn!(image = repo_digest, %error, "cannot read the user of a cached image again");
             }
         }
         // The image that a sleep has kept has its own copy of the configuration.
@@ -48,7 +46,7 @@ impl ImageService {
         {
             image.config.user = cached.image.config.user;
         }
-        Ok(true)
+        Ok(())
     }
 
     async fn read_again(&self, cluster: &str, repo_digest: &str, architecture: Architecture) -> Result<String, Error> {
