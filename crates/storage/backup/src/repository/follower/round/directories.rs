@@ -23,7 +23,8 @@ use tokio::time::{Instant, timeout_at};
 /// How long a round waits for the tasks that it has started.
 const TASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a task for container images can hold up the moments, so that one account cannot stop those of the others.
-const IMAGE_TIMEOUT: Duration = Duration::from_mins(5);
+/// A task that takes longer becomes a delay.
+const IMAGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// After this many failures in a row, a directory is checked only when it would be without them.
 const MAX_PROMPT_RETRIES: u32 = 3;
 const OVER_LIMIT: &str = "its account has exceeded --backup-account-daily-upload";
