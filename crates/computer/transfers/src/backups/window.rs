@@ -8,8 +8,10 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A reboot extends the window by the time since the last reading.
 const READINGS_PER_WINDOW: u32 = 24;
+/// A reboot extends the window by the time since the last reading, so a long window renews that one this often.
+const MAX_READING_INTERVAL: Duration = Duration::from_hours(1);
+/// The clock is trusted for the time before the oldest reading, so that frequent reboots cannot keep all moments.
 const MAX_READINGS: usize = 100;
 
 /// The host's clock at one instant.
@@ -41,13 +43,20 @@ impl Readings {
     /// Adds a reading if one is due, and returns whether it did.
     pub(super) fn record(&mut self, now: Reading, window: Duration) -> bool {
         let elapsed = self.0.last().and_then(|last| last.uptime_until(&now));
-        if elapsed.is_some_and(|elapsed| elapsed < window / READINGS_PER_WINDOW) {
+        let spacing = window / READINGS_PER_WINDOW;
+        if elapsed.is_some_and(|elapsed| elapsed < spacing.min(MAX_READING_INTERVAL)) {
             return false;
+        }
+        if let [.., earlier, last] = &self.0[..]
+            && elapsed.is_some()
+            && earlier.uptime_until(last).is_some_and(|uptime| uptime < spacing)
+        {
+            self.0.pop();
         }
         let needed = self.with_ages(&now, window).len();
         self.0.drain(..self.0.len() - needed);
         if self.0.len() >= MAX_READINGS {
-            self.0.remove(1);
+            self.0.remove(0);
         }
         self.0.push(now);
         true
@@ -134,11 +143,23 @@ mod tests {
     }
 
     #[test]
-    fn many_reboots_add_a_limited_number_of_readings() {
+    fn moments_expire_despite_many_reboots() {
         let mut readings = after_two_days();
         for hour in 49..500 {
-            assert!(advance(&mut readings, &reading(&hour.to_string(), hour, 0)) <= 24);
+            let expired = advance(&mut readings, &reading(&hour.to_string(), hour, 0));
+            assert!((hour - 24 - 100..=hour - 24).contains(&expired), "{hour}: {expired}");
         }
         assert_eq!(readings.0.len(), MAX_READINGS);
+    }
+
+    #[test]
+    fn a_daily_reboot_extends_a_long_window_by_an_hour_a_day() {
+        let window = 35 * DAY;
+        let mut readings = Readings::default();
+        for hour in 0..=2400 {
+            readings.record(reading(&(hour / 24).to_string(), hour, 0), window);
+        }
+        let extended = readings.extend(window, &reading("100", 2400, 0));
+        assert!((36 * DAY..37 * DAY).contains(&extended), "{extended:?}");
     }
 }
