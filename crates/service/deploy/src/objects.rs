@@ -5,6 +5,7 @@
 mod arguments;
 mod image_volumes;
 mod network;
+mod passwords;
 mod project;
 mod volumes;
 

@@ -3,7 +3,7 @@
 //! Each such word becomes a variable, to which the command refers. Its key is that of a configuration file, so it belongs to
 //! the release, as the rest of the command does.
 
-use super::{CONTAINER, annotation, edit_list, escape, set_annotation, upsert};
+use super::{CONTAINER, annotation, edit_list, escape, find_container, passwords, set_annotation, upsert};
 use crate::command::RELEASE_COMMAND_ANNOTATION;
 use crate::secrets::{Values, shared_name};
 use crate::{Error, Settings, elements, text};
@@ -17,6 +17,9 @@ pub(crate) const ARGUMENT_KEY_PREFIX: &str = ".config-_";
 /// A shorter value of a secret, such as `1` or `true`, is a part of many words by chance.
 const MIN_SECRET_BYTES: usize = 6;
 const MAX_HIDDEN_WORDS: usize = 64;
+/// The commands of a container, each with its JSON pointer.
+const COMMANDS: [(Field, &str); 3] =
+    [(Field::Command, "/command"), (Field::Args, "/args"), (Field::Check, "/readinessProbe/exec/command")];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Field {
@@ -86,7 +89,11 @@ pub(super) fn hide(template: &mut Value, values: &mut Values, settings: &Setting
         secret_values: variables.filter(|value| value.len() >= MIN_SECRET_BYTES).collect(),
         variables: BTreeMap::new(),
     };
-    if let Ok(mut command) = serde_json::from_str::<Value>(annotation(template, RELEASE_COMMAND_ANNOTATION)) {
+    let release_command = serde_json::from_str::<Value>(annotation(template, RELEASE_COMMAND_ANNOTATION)).ok();
+    let container = find_container(&template["spec"]["containers"]);
+    let commands = COMMANDS.iter().filter_map(|(_, pointer)| container.pointer(pointer)).chain(&release_command);
+    hider.secret_values.extend(passwords::find(commands.flat_map(elements).map(text)));
+    if let Some(mut command) = release_command {
         hider.hide(Field::Release, &mut command);
         set_annotation(template, RELEASE_COMMAND_ANNOTATION, &command.to_string());
     }
@@ -100,9 +107,7 @@ pub(super) fn hide(template: &mut Value, values: &mut Values, settings: &Setting
         ));
     }
     let container = &mut template["spec"]["containers"][index];
-    for (field, pointer) in
-        [(Field::Command, "/command"), (Field::Args, "/args"), (Field::Check, "/readinessProbe/exec/command")]
-    {
+    for (field, pointer) in COMMANDS {
         if let Some(command) = container.pointer_mut(pointer) {
             hider.hide(field, command);
         }
@@ -149,6 +154,17 @@ fn store(container: &mut Value, values: &mut Values, variables: &BTreeMap<String
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_literal_password_is_hidden_in_each_command() {
+        let probe = json!({"exec": {"command": ["/bin/sh", "-c", "redis-cli -a horse ping"]}});
+        let container = json!({"name": CONTAINER, "args": ["--requirepass", "horse"], "readinessProbe": probe});
+        let mut template = json!({"spec": {"containers": [container]}});
+        let mut values = Values::default();
+        hide(&mut template, &mut values, &Settings::default()).unwrap();
+        assert!(!template.to_string().contains("horse"), "{template}");
+        assert_eq!(values.len(), 2);
+    }
 
     #[test]
     fn a_health_path_with_a_secret_is_refused() {
