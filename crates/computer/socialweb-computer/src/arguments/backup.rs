@@ -102,7 +102,7 @@ impl S3Flags {
 pub(crate) struct RepositoryFlags {
     /// Read this repository, without a server: s3://BUCKET/PREFIX or a directory. Nothing is written to it
     #[arg(long, value_name = "URL|DIR", help_heading = "Backups")]
-    from: Option<String>,
+    pub(crate) from: Option<String>,
     #[command(flatten)]
     s3: S3Flags,
     /// The original server's key file [default: with --from, read the recovery secret from standard input]

@@ -265,9 +265,12 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
              {entries} store entries"
         );
         let drill_note = if is_drill { DRILL_NOTE } else { "" };
+        let backup_to = if is_drill { None } else { options.repository.from.as_deref() };
         match &state_dir {
             None => format!("verified {content}"),
-            Some(state_dir) => format!("restored {content}{drill_note}\nnext: {}", next_command(state_dir, key_file)),
+            Some(state_dir) => {
+                format!("restored {content}{drill_note}\nnext: {}", next_command(state_dir, key_file, backup_to))
+            }
         }
     })?;
     // For a backup that they name, scripts rely on the exit code 0 after other omissions, such as that of a busy volume.
@@ -278,14 +281,17 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the command that starts a restored server.
-fn next_command(state_dir: &Path, key_file: Option<&Path>) -> String {
-    let key_flag = key_file.map(|file| format!(" --encryption-key-file {}", file.display())).unwrap_or_default();
+/// Returns the command that starts a restored server, which continues the backups in `backup_to`.
+fn next_command(state_dir: &Path, key_file: Option<&Path>, backup_to: Option<&str>) -> String {
+    let mut flags = key_file.map(|file| format!(" --encryption-key-file {}", file.display())).unwrap_or_default();
+    if let Some(repository) = backup_to {
+        flags.push_str(&format!(" --backup-to {repository}"));
+    }
     let service = host::ServiceLayout::new("/", host::ServerKind::Gateway);
     if state_dir == service.default_state_dir() {
-        return format!("socialweb-computer service install gateway{key_flag}, with the original's other flags");
+        return format!("socialweb-computer service install gateway{flags}, with the original's other flags");
     }
-    format!("socialweb-computer serve --state {}{key_flag}", state_dir.display())
+    format!("socialweb-computer serve --state {}{flags}", state_dir.display())
 }
 
 /// Restores into an empty or missing directory. After a failure, the directory is as it was. Also returns warnings.
