@@ -1,4 +1,5 @@
-//! Keeps each deleted cluster with volumes for seven days, so that it can be restored without a backup.
+//! Keeps each deleted cluster with volumes for seven days, so that it can be restored without a backup. A server with backups
+//! also keeps a private or blocked one, whose backups may be older than that setting.
 //!
 //! Before the purge of a cluster, its disk images are linked into a [directory](stored_files::deleted) of their own, and
 //! its objects and its vault are written to an archive there. The key of that archive is in the server's vault, so the
@@ -12,6 +13,7 @@ pub(crate) use content::Content;
 pub(crate) use revocations::Revocations;
 pub(crate) use sweep::reserve_bytes;
 
+use crate::private_routes::PrivateRoutes;
 use crate::restore::Selection;
 use crate::{Transfers, api_error};
 use api::Cluster;
@@ -190,12 +192,12 @@ impl Transfers {
         self.inventory.require_mounted().await.map_err(|error| api_error(error.into()))?;
         let files = self.kept.directories.of_deletion(owner_of(workspace), logical_cluster, requested_at.0);
         let volumes = with_files(&files, DeletedFiles::cluster_volumes).await?;
-        if volumes.is_empty() {
+        if volumes.is_empty() && !self.has_protections_to_keep(cluster, logical_cluster).await? {
             return Ok(());
         }
 
         let _permit = self.kept.writes.acquire().await.map_err(ApiError::internal)?;
-        if !self.make_room().await? {
+        if !volumes.is_empty() && !self.make_room().await? {
             return Err(ApiError::new(507, "InsufficientStorage", "the host's disk is nearly full"));
         }
         let content = self.read_content(cluster, logical_cluster).await?;
@@ -216,6 +218,18 @@ impl Transfers {
             }
         }
         Ok(())
+    }
+
+    /// Whether a restore from a backup needs the cluster's last state, because the backup may lack one of its protections.
+    async fn has_protections_to_keep(&self, cluster: &Cluster, logical_cluster: &str) -> Result<bool, ApiError> {
+        if self.repository.is_none() {
+            return Ok(false);
+        }
+        if cluster.is_private() || cluster.blocks_outbound() {
+            return Ok(true);
+        }
+        let _permit = self.kept.writes.acquire().await.map_err(ApiError::internal)?;
+        Ok(!PrivateRoutes::of(&self.registry.read_cluster(logical_cluster).await?).is_empty())
     }
 
     async fn write_deleted(&self, files: &DeletedFiles, record: Record, mut content: Content) -> Result<(), ApiError> {

@@ -22,6 +22,7 @@ mod missing_files;
 pub mod needed_images;
 mod omissions;
 mod operator;
+mod private_routes;
 mod replicas;
 mod restore;
 mod secrets;

@@ -32,7 +32,7 @@ use runtime::{KeyedRef, KeyedRefs, Rate, RateLimiter, Shutdown};
 use saved_cluster::{BoundVolume, SavedCluster};
 use serde_json::Map;
 use server_base::vault_errors::redacted_api_error;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -217,16 +217,20 @@ impl Transfers {
         restore: Restore,
     ) -> Result<Cluster, ApiError> {
         let runtime = Handle::current();
-        let added = if restore.creates_copy() {
-            Protections::COPY
+        let is_copy = restore.creates_copy();
+        let last_state = if is_copy {
+            access::LastState::with(Protections::COPY)
         } else {
-            self.last_protections(repository, source, &restore)?
+            self.last_state(repository, source, &restore)
         };
         let (object, content, data) = self.download(repository, source, &restore)?;
         let spec = (restore.filter)(settings(&object)?).map_err(ApiError::bad_request)?;
         let mut cluster = runtime.block_on(self.new_cluster(destination, spec, content.base_uid()))?;
+        destination.configure(&mut cluster, last_state.protections_for(&object, &content));
         cluster.set_content(content);
-        destination.configure(&mut cluster, Protections::of_returning(&object).union(added));
+        if !is_copy {
+            keep_deploy_annotations(&mut cluster, &object);
+        }
         let _staging = self.staging.begin(cluster.logical_cluster());
         runtime.block_on(secrets::require_available(&self.vaults, cluster.logical_cluster()))?;
         self.fill_and_publish(cluster, data)
@@ -323,6 +327,13 @@ impl Transfers {
         importer.finish().map_err(api_error)?;
         Ok(handles)
     }
+}
+
+/// Lets `deploy` recognize a cluster that returns under its own name, and so refuse the runs of other projects.
+fn keep_deploy_annotations(cluster: &mut NewCluster, saved: &Cluster) {
+    let mut annotations = saved.metadata.annotations.clone().unwrap_or_default();
+    annotations.retain(|key, _| deploy::CLUSTER_ANNOTATIONS.contains(&key.as_str()));
+    cluster.add_metadata(BTreeMap::new(), annotations);
 }
 
 /// The secrets of a cluster in a backup, and its images and volumes, which are not downloaded yet.

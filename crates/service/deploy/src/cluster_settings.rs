@@ -16,6 +16,8 @@ use serde_json::{Value, json};
 const MAX_LIFETIME_SECONDS: u32 = 366 * 86_400;
 /// The annotation of a Cluster that `deploy` has forked, with the name of its source.
 const FORK_OF_ANNOTATION: &str = "socialweb.computer/fork-of";
+/// The annotations in which a Cluster records the sources of its runs.
+pub const CLUSTER_ANNOTATIONS: [&str; 2] = [FORK_OF_ANNOTATION, crate::origin::ORIGINS_ANNOTATION];
 
 /// The settings of a deployment's cluster. Those that are omitted keep their current value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

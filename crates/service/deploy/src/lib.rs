@@ -35,7 +35,7 @@ mod urls;
 
 pub use apply::{Deployed, deploy, new_cluster, preview_in_fork, preview_in_new_cluster};
 pub use apps::{App, AppDetails, AppList, DeletedApp, delete_app};
-pub use cluster_settings::ClusterSettings;
+pub use cluster_settings::{CLUSTER_ANNOTATIONS, ClusterSettings};
 pub use failures::{Failure, container_failure, scaling_failure};
 pub use image_defaults::{HealthCheck, ImageDefaults, ImageDocument};
 pub use logs::{LogLine, LogQuery, Logs};

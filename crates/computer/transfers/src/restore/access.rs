@@ -1,58 +1,103 @@
 //! Keeps a restore from making data public, and from allowing outbound connections.
 //!
 //! A cluster that returns under its own name has the protections that it had at the time of the backup, and those that it
-//! had when it was deleted. If the latter are unknown, it is private. An existing cluster keeps its own in a restore in
-//! place.
+//! had when it was deleted. It is private if the latter are unknown, or if a route has become private in between. An
+//! existing cluster keeps its own in a restore in place.
 
-use super::Restore;
 use super::catalog::Source;
-use crate::{Protections, Transfers};
+use super::{Restore, Selection};
+use crate::deleted::Content;
+use crate::private_routes::PrivateRoutes;
+use crate::{Protections, Transfers, api_error};
 use api::Cluster;
 use api::access::AccessMode;
 use apimachinery::status::ApiError;
+use apiserver::registry::ClusterContent;
 use backup::repository::{Repository, server_of};
 use gateway::RestoreRequest;
 use tokio::runtime::Handle;
 
-impl Transfers {
-    /// Returns the protections that a restore's source may have gained since the backup. This function blocks.
-    pub(super) fn last_protections(
-        &self,
-        repository: &Repository,
-        source: &Source,
-        restore: &Restore,
-    ) -> Result<Protections, ApiError> {
-        let Restore { source_workspace, request, .. } = restore;
-        if request.access.is_some() && request.outbound.is_some() {
-            return Ok(Protections::NONE);
-        }
-        let existing = Handle::current().block_on(self.find_cluster(source_workspace, &request.source))?;
-        if let Some(cluster) = existing
-            && cluster.status.logical_cluster.as_ref() == Some(&source.logical_cluster)
-        {
-            return Ok(Protections::of_returning(&cluster));
-        }
-        // Damage to the newest backup is a common reason to choose an earlier one, so the restore continues.
-        Ok(self.protections_in_newest_backup(repository, source, restore).unwrap_or_else(|error| {
-            let cluster = &source.logical_cluster;
-            tracing::warn!(cluster, %error, "cannot read the last access mode of a deleted cluster; its restore is private");
-            Protections::PRIVATE
-        }))
+/// The protections that the source of a restore may have gained since the backup.
+pub(super) struct LastState {
+    protections: Protections,
+    private_routes: PrivateRoutes,
+}
+
+impl LastState {
+    pub(super) fn with(protections: Protections) -> Self {
+        Self { protections, private_routes: PrivateRoutes::default() }
     }
 
-    fn protections_in_newest_backup(
+    fn of(cluster: &Cluster, content: &ClusterContent) -> Self {
+        Self { protections: Protections::of_returning(cluster), private_routes: PrivateRoutes::of(content) }
+    }
+
+    /// Returns the protections of a cluster that is restored from `saved` and its `content`.
+    pub(super) fn protections_for(&self, saved: &Cluster, content: &ClusterContent) -> Protections {
+        let protections = self.protections.union(Protections::of_returning(saved));
+        if self.private_routes.find_public_in(content).is_some() {
+            return protections.union(Protections::PRIVATE);
+        }
+        protections
+    }
+}
+
+impl Transfers {
+    /// Reads the last state of a deleted cluster. This function blocks.
+    pub(super) fn last_state(&self, repository: &Repository, source: &Source, restore: &Restore) -> LastState {
+        if restore.request.access.is_some() && restore.request.outbound.is_some() {
+            return LastState::with(Protections::NONE);
+        }
+        // Damage to the newest backup is a common reason to choose an earlier one, so the restore continues.
+        self.read_last_state(repository, source, restore).unwrap_or_else(|error| {
+            let cluster = &source.logical_cluster;
+            tracing::warn!(cluster, %error, "cannot read the last access mode of a deleted cluster; its restore is private");
+            LastState::with(Protections::PRIVATE)
+        })
+    }
+
+    fn read_last_state(
         &self,
         repository: &Repository,
         source: &Source,
         restore: &Restore,
-    ) -> Result<Protections, ApiError> {
-        let backup = Handle::current().block_on(self.find_newest_backup(repository, source, restore))?;
+    ) -> Result<LastState, ApiError> {
+        let runtime = Handle::current();
+        let selection = Selection { workspace: Some(&restore.source_workspace), name: Some(&restore.request.source) };
+        let kept = runtime.block_on(self.kept.list(selection))?;
+        if let Some(kept) = kept.iter().find(|kept| kept.files.logical_cluster() == source.logical_cluster) {
+            let key = runtime.block_on(self.kept.key(&kept.files))?;
+            let content = Content::read(&kept.files.content_path(), key).map_err(api_error)?;
+            return Ok(LastState::of(&content.cluster, &content.objects));
+        }
+        let backup = runtime.block_on(self.find_newest_backup(repository, source, restore))?;
         if backup == source.backup {
-            return Ok(Protections::NONE);
+            return Ok(LastState::with(Protections::NONE));
         }
         let newest = Source { backup, logical_cluster: source.logical_cluster.clone() };
-        let (object, ..) = self.download(repository, &newest, restore)?;
-        Ok(Protections::of_returning(&object))
+        let (object, content, _) = self.download(repository, &newest, restore)?;
+        Ok(LastState::of(&object, &content))
+    }
+
+    /// Refuses to make a private route of an existing cluster public, unless the request accepts that.
+    pub(super) async fn check_routes_in_place(
+        &self,
+        existing: &Cluster,
+        source: &Source,
+        saved: &ClusterContent,
+        request: &RestoreRequest,
+    ) -> Result<(), ApiError> {
+        if existing.is_private() || request.access == Some(AccessMode::Public) {
+            return Ok(());
+        }
+        let private_routes = PrivateRoutes::of(&self.registry.read_cluster(&source.logical_cluster).await?);
+        let Some(route) = private_routes.find_public_in(saved) else { return Ok(()) };
+        let cluster = &request.source;
+        let message = format!(
+            "{route} is private, and was public at the time of this backup; run `cluster update {cluster} --access private` \
+             first, or pass --access public to `cluster restore`"
+        );
+        Err(ApiError::new(409, "Conflict", message))
     }
 
     /// Returns the ID of the newest backup or moment that has the source's logical cluster, or may have it. IDs sort by

@@ -156,6 +156,7 @@ impl Transfers {
         if let Some(mode) = destination.options.access {
             cluster.set_access_mode(mode);
         }
+        super::keep_deploy_annotations(&mut cluster, &deleted);
         secrets::require_available(&self.vaults, name).await?;
         match cluster.claim_name().await {
             Ok(()) => {}

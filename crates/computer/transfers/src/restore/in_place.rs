@@ -121,13 +121,14 @@ impl Transfers {
         let name = &source.logical_cluster;
         let in_progress = || ApiError::new(409, "Conflict", "another restore of this cluster is in progress");
         let _staging = self.staging.try_begin(name).ok_or_else(in_progress)?;
-        let last_protections = self.last_protections(repository, source, &restore)?;
+        let last_state = self.last_state(repository, source, &restore);
         let (deleted, content, data) = self.download(repository, source, &restore)?;
         let spec = destination.spec((restore.filter)(settings(&deleted)?).map_err(ApiError::bad_request)?);
         let cluster = self.registry.returning_cluster(&destination.workspace, &deleted, spec, content.base_uid());
         let mut cluster = runtime.block_on(cluster)?;
+        destination.configure(&mut cluster, last_state.protections_for(&deleted, &content));
         cluster.set_content(content);
-        destination.configure(&mut cluster, crate::Protections::of_returning(&deleted).union(last_protections));
+        super::keep_deploy_annotations(&mut cluster, &deleted);
         runtime.block_on(secrets::require_available(&self.vaults, name))?;
         match runtime.block_on(cluster.claim_name()) {
             Ok(()) => self.fill_and_publish(cluster, data),
@@ -150,6 +151,7 @@ impl Transfers {
         let cluster = &source.logical_cluster;
         let (saved, content, data) = self.download(repository, source, restore)?;
         access::check_content_in_place(existing, &saved, &restore.request)?;
+        runtime.block_on(self.check_routes_in_place(existing, source, &content, &restore.request))?;
         let mut replacement = runtime.block_on(self.registry.replacement(&destination.name, cluster, content))?;
         let staging = self.staging.begin(replacement.staged_cluster());
         runtime.block_on(secrets::require_available(&self.vaults, staging.cluster()))?;

@@ -4,6 +4,7 @@ mod commands;
 pub(crate) mod copy_model;
 mod outbound;
 mod outside_service;
+mod restores;
 pub(crate) mod shop;
 pub(crate) mod visitors;
 mod way;

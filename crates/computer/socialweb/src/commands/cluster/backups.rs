@@ -204,9 +204,24 @@ pub(crate) async fn restore_from_backup(
             parameters.extend(options.from.as_deref().or(workspace).map(|workspace| ("workspace", workspace)));
             let at = options.at.map(|time| time.to_string());
             parameters.extend(at.as_deref().map(|time| ("at", time)));
-            let newest = ClusterBackup::default_source(client.cluster_backups(&parameters).await?);
+            let listed = client.cluster_backups(&parameters).await?;
+            let deleted = listed.iter().find(|backup| backup.kept_until.is_some()).cloned();
+            let newest = ClusterBackup::default_source(listed);
             let missing = || format!("no backup has a cluster {source:?}; `{PROGRAM} cluster backups` lists them");
             let newest = newest.with_context(missing)?;
+            // A backup that is newer than the deletion has a later cluster with this name.
+            if let Some(deleted) = deleted
+                && options.at.is_none()
+            {
+                ensure!(
+                    deleted.id == newest.id,
+                    "two clusters have had the name {source:?}; pass --backup {} for the one that was deleted at {:.0}, or \
+                     --backup {} for the later one",
+                    deleted.id,
+                    deleted.created_at,
+                    newest.id
+                );
+            }
             if options.at.is_some() || newest.continuous_since.is_some() {
                 as_of = format!(" of {:.0}", newest.created_at);
             } else if newest.kept_until.is_some() {
