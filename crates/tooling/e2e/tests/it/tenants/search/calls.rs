@@ -346,6 +346,7 @@ fn node_requests() -> Result<Vec<(&'static str, Value)>> {
         Volume::ReportSize { .. } => None,
     });
     let mut requests = vec![(node_api::mesh::SERVICE, json!({}))];
+    requests.push((node_api::outbound::SERVICE, json!(node_api::outbound::Request::default())));
     requests.extend(images.map(|request| (oci::protocol::SERVICE, json!(request))));
     requests.extend(volumes.map(|request| (node_api::volume::SERVICE, json!(request))));
     let mut services: Vec<_> = requests.iter().map(|(service, _)| service).collect();
