@@ -198,6 +198,7 @@ async function checkCopies(): Promise<void> {
   assert.equal((await call("getClusterAccess", { cluster: "imported" })).access, "private");
   await call("deleteCluster", { name: "imported" });
   await until("the deletion", async () => (await call<{ clusters: Fields[] }>("listClusters")).clusters.length === 3);
+  assert.equal((await call<{ purged: string[] }>("purgeCluster", { name: "imported" })).purged.length, 1);
   assert.deepEqual(await call("purgeCluster", { name: "imported" }), { purged: [] });
   execFileSync(backupCommand[0], backupCommand.slice(1));
   const { backups } = await call<{ backups: Fields[] }>("listBackups", { cluster: "fork" });
