@@ -38,7 +38,7 @@ enum Step {
     /// Moves the branch without a deployment.
     Commit(Quality),
     Push(Quality),
-    /// Pushes again, if the head does not serve.
+    /// Pushes again, if the head does not serve. This changes no ref, so it deploys nothing.
     RepeatPush,
     EditBinding(Quality),
     EditSecret(Quality),
@@ -187,10 +187,11 @@ impl Model {
             }
             Step::Push(quality) => {
                 self.commit(quality);
-                self.push();
+                let succeeds = self.expect_binding_with(self.newest.commit.clone());
+                self.push(succeeds);
             }
             Step::RepeatPush if self.newest.commit == self.serving.commit => self.perform(Step::Push(Quality::Good)),
-            Step::RepeatPush => self.push(),
+            Step::RepeatPush => self.push(false),
             Step::EditBinding(quality) => {
                 let value = self.new_value(quality);
                 self.set_greeting(value);
@@ -373,10 +374,9 @@ impl Model {
         self.env.start_daemon();
     }
 
-    fn push(&mut self) {
-        // Only a repeated push can have a head that was rolled back, and it deploys nothing.
+    fn push(&self, succeeds: bool) {
+        // Only a repeated push can have a head that was rolled back.
         let was_rolled_back = self.rolled_back_commits.contains(&self.newest.commit.id);
-        let succeeds = !was_rolled_back && self.expect_binding_with(self.newest.commit.clone());
         let mut command = Command::new("git");
         command.args(["push", "host.test:app", "main"]).current_dir(self.env.path("origin"));
         command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_SSH_VARIANT", "simple");
