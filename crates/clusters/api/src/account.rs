@@ -39,6 +39,8 @@ pub use usage::{
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+/// The DID of the operator account. It has no Workspace: its clusters are those in `root`.
+pub const OPERATOR_DID: &str = "did:local:operator";
 /// The Workspace annotation with the owner's DID.
 pub const DID_ANNOTATION: &str = "socialweb.computer/did";
 /// The Workspace annotation with the owner's last known handle.

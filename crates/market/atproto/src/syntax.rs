@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const TID_ALPHABET: &str = "234567abcdefghijklmnopqrstuvwxyz";
 /// The start of the DIDs that a gateway derives for the people of its issuers.
 const ISSUER_DID_PREFIX: &str = "did:sso:";
+const OPERATOR_DID: &str = "did:local:operator";
 const ISSUER_DID_HASH_BYTES: usize = 16;
 
 /// The text is not a valid identifier or datetime.
@@ -172,6 +173,22 @@ impl Did {
     /// Whether the DID is one of [`Self::from_issuer`], and so not that of an AT Protocol account.
     pub fn is_from_issuer(&self) -> bool {
         self.0.starts_with(ISSUER_DID_PREFIX)
+    }
+
+    /// Returns the DID of a server's operator account, whose clusters are those in `root`. It cannot be resolved, so no
+    /// AT Protocol server can sign for it. Sessions, members and tokens are stored under it, so it must never change.
+    pub fn operator() -> Self {
+        Self(OPERATOR_DID.to_owned())
+    }
+
+    /// Whether the DID is [`Self::operator`].
+    pub fn is_operator(&self) -> bool {
+        self.0 == OPERATOR_DID
+    }
+
+    /// Whether the DID can have a document and a repository.
+    pub fn is_atproto_account(&self) -> bool {
+        !self.is_from_issuer() && !self.is_operator()
     }
 }
 

@@ -10,6 +10,8 @@ use std::path::Path;
 pub const ADDRESS: &str = "address";
 /// The file in the state directory with the URL of the gateway.
 pub const GATEWAY_URL: &str = "gateway-url";
+/// The Unix socket in the state directory on which the gateway serves the operator account without a credential.
+pub const GATEWAY_SOCKET: &str = "gateway.sock";
 /// The file in a bidder's state directory with the URL of its status page.
 pub const STATUS_URL: &str = "status-url";
 /// The file in the state directory in which a server with an external store lists its replicas.

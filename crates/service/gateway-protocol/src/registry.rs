@@ -2,6 +2,9 @@
 
 use atproto::Url;
 
+/// The host with which an image name refers to the registry of its cluster's account, whatever URL the gateway has.
+pub const OWN_REGISTRY_HOST: &str = "registry.socialweb.internal";
+
 /// Returns each `HOST[:PORT]` with which an image name can refer to the gateway at `public_url`. The first is canonical.
 pub fn registry_hosts(public_url: &Url) -> Vec<String> {
     let host = public_url.host_str().unwrap_or_default();
