@@ -114,7 +114,9 @@ fn host_error(error: xrpc::Error) -> Error {
     let is_temporary = match &error {
         xrpc::Error::Status { status: StatusCode::NOT_IMPLEMENTED, .. } | xrpc::Error::InvalidResponse(_) => false,
         xrpc::Error::Status { status, .. } => status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS,
-        xrpc::Error::Http(cause) => matches!(cause.kind, ErrorKind::Timeout | ErrorKind::Transport(_)),
+        xrpc::Error::Http(cause) => {
+            matches!(cause.kind, ErrorKind::Timeout | ErrorKind::Connect(_) | ErrorKind::Transport(_))
+        }
     };
     if is_temporary { Error::unavailable(error) } else { Error::invalid(error) }
 }

@@ -11,6 +11,7 @@ use rustls::pki_types::CertificateDer;
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use transport::{http_client, roots, tls};
@@ -28,6 +29,10 @@ pub struct HttpOptions {
     pub extra_roots: Vec<CertificateDer<'static>>,
     /// Addresses to use instead of DNS. The port applies to URLs without one. The guard still checks them.
     pub host_overrides: HashMap<String, SocketAddr>,
+    /// The Unix socket that receives every request, whatever its host. Only Unix systems use it.
+    pub unix_socket: Option<PathBuf>,
+    /// The time limit of a connection attempt, including the TLS handshake.
+    pub connect_timeout: Option<Duration>,
     /// The time limit of a request, including redirects and the body.
     pub timeout: Duration,
     /// The size limit of a response body, unless the request sets its own.
@@ -42,6 +47,8 @@ impl Default for HttpOptions {
             allowed_networks: Vec::new(),
             extra_roots: Vec::new(),
             host_overrides: HashMap::new(),
+            unix_socket: None,
+            connect_timeout: None,
             timeout: Duration::from_secs(15),
             max_response_bytes: 4 << 20,
             max_redirects: 3,
@@ -92,7 +99,10 @@ pub enum ErrorKind {
     /// The redirect limit was exceeded.
     #[error("too many redirects")]
     TooManyRedirects,
-    /// DNS, TCP, TLS or HTTP failed.
+    /// DNS, TCP or TLS failed before the request was sent.
+    #[error("{0}")]
+    Connect(String),
+    /// The connection or HTTP failed. The server may have received the request.
     #[error("{0}")]
     Transport(String),
 }
@@ -103,7 +113,11 @@ fn classify(error: reqwest::Error) -> ErrorKind {
     while let Some(source) = cause.source() {
         cause = source;
     }
-    cause.downcast_ref().cloned().unwrap_or_else(|| ErrorKind::Transport(cause.to_string()))
+    match cause.downcast_ref::<ErrorKind>() {
+        Some(kind) => kind.clone(),
+        None if error.is_connect() => ErrorKind::Connect(cause.to_string()),
+        None => ErrorKind::Transport(cause.to_string()),
+    }
 }
 
 /// Returns the scheme, host and port of a URL, without a trailing slash.
@@ -329,12 +343,17 @@ fn build_client(guard: Guard) -> reqwest::Client {
         roots = roots::public();
         roots.add_parsable_certificates(guard.options.extra_roots.iter().cloned());
     }
-    http_client::builder(tls::client(roots))
+    let mut builder = http_client::builder(tls::client(roots))
         .user_agent(http_client::USER_AGENT)
-        .pool_idle_timeout(POOL_IDLE_TIMEOUT)
-        .dns_resolver(Arc::new(guard))
-        .build()
-        .expect("the client configuration is constant and valid")
+        .pool_idle_timeout(POOL_IDLE_TIMEOUT);
+    if let Some(timeout) = guard.options.connect_timeout {
+        builder = builder.connect_timeout(timeout);
+    }
+    #[cfg(unix)]
+    if let Some(path) = &guard.options.unix_socket {
+        builder = builder.unix_socket(path.clone());
+    }
+    builder.dns_resolver(Arc::new(guard)).build().expect("the client configuration is constant and valid")
 }
 
 pub(crate) async fn read_body(mut response: reqwest::Response, limit: usize) -> Result<Response, Error> {
