@@ -75,6 +75,9 @@ pub(crate) struct ImageQuota {
 #[async_trait]
 impl images::StorageQuota for ImageQuota {
     async fn available_bytes(&self, account: &str) -> io::Result<u64> {
+        if account == api::account::ROOT {
+            return Ok(u64::MAX);
+        }
         let limit = self.registry.account_usage(account).await.map_err(io::Error::other)?.limits.volume_bytes;
         let clusters = self.registry.account_clusters(account).await.map_err(io::Error::other)?;
         let used = volumes::account_bytes(&self.state_dir, account, &clusters).await?;

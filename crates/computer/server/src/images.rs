@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use apiserver::registry::Registry;
 use compute_api::DiskAttacher;
 use controller_runtime::Client;
-use images::{CacheLimits, ImageService, Listed, Overflow, Store};
+use images::{AccountRegistries, CacheLimits, ImageService, Listed, Overflow, Store};
 use runtime::TaskSet;
 use server_base::files::tolerate_full_disk;
 use server_base::tasks::spawn_until_shutdown;
@@ -100,7 +100,11 @@ pub(super) fn create_service(
         .fold(images::SharedPulls::new(api::account::account_of), |shared, (host, credential)| {
             shared.credential(host, credential)
         });
-    let service =
-        service.with_shared_pulls(shared_pulls).with_account_registries(registry_hosts).with_overflow(overflow);
+    let registries = AccountRegistries {
+        internal_host: gateway::OWN_REGISTRY_HOST.to_owned(),
+        gateway_hosts: registry_hosts,
+        operator_account: api::account::ROOT.to_owned(),
+    };
+    let service = service.with_shared_pulls(shared_pulls).with_account_registries(registries).with_overflow(overflow);
     service.restricted_to(Arc::new(PodImageLister(client.clone())))
 }

@@ -2,6 +2,7 @@
 //! abandoned pushes and applies the retention rules.
 
 use crate::components::Core;
+use api::account::ROOT;
 use async_trait::async_trait;
 use gateway::{Account, ErrorKind, Registries};
 use image_registry::workloads::{own_image_name, pinned_name};
@@ -33,8 +34,13 @@ struct AccountRegistries {
 
 impl AccountRegistries {
     async fn references(&self, registry: &Registry) -> Result<Vec<Reference>, BoxError> {
-        let clusters = self.objects.account_clusters(registry.account()).await?;
-        let scope = Scope::Account { id: registry.account(), clusters: &clusters };
+        let clusters;
+        let scope = if registry.account() == ROOT {
+            Scope::Operator
+        } else {
+            clusters = self.objects.account_clusters(registry.account()).await?;
+            Scope::Account { id: registry.account(), clusters: &clusters }
+        };
         let hosts = self.hosts.clone();
         let without_host =
             Arc::new(move |name: &str| Vec::from_iter(own_image_name(name, &hosts).or_else(|| pinned_name(name))));
@@ -63,8 +69,12 @@ impl AccountRegistries {
 #[async_trait]
 impl Registries for AccountRegistries {
     async fn open(&self, account: &Account) -> gateway::Result<Registry> {
-        let id = self.accounts.get(account.did.as_str()).await?.and_then(|workspace| workspace.spec.cluster);
-        let id = id.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))?;
+        let id = if account.did.is_operator() {
+            ROOT.to_owned()
+        } else {
+            let id = self.accounts.get(account.did.as_str()).await?.and_then(|workspace| workspace.spec.cluster);
+            id.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))?
+        };
         self.inventory
             .require_mounted()
             .await
@@ -93,8 +103,9 @@ impl Registries for AccountRegistries {
     }
 }
 
-/// Starts the periodic cleanup, and returns the registries.
-pub(crate) fn start(core: &Core, hosts: Vec<String>, tasks: &mut TaskSet) -> Arc<dyn Registries> {
+/// Starts the periodic cleanup, and returns the registries. The gateway serves them at `hosts`.
+pub(crate) fn start(core: &Core, mut hosts: Vec<String>, tasks: &mut TaskSet) -> Arc<dyn Registries> {
+    hosts.push(gateway::OWN_REGISTRY_HOST.to_owned());
     let ownership = core.ownership.clone();
     let registries = Arc::new(AccountRegistries {
         accounts: core.api.server.accounts(),

@@ -191,8 +191,10 @@ impl Transfers {
         Some(Arc::new(DeletionSaver::new(backups, self.registry.clone())))
     }
 
-    /// Sets the hosts with which image names refer to an account's registry. A restore returns only such images.
-    pub fn set_registry_hosts(&self, hosts: Vec<String>) {
+    /// Sets the hosts at which the gateway serves the registries. A restore returns only the images that are named with
+    /// one of them, or with the internal host.
+    pub fn set_registry_hosts(&self, mut hosts: Vec<String>) {
+        hosts.push(gateway::OWN_REGISTRY_HOST.to_owned());
         *self.restores.registry_hosts.lock() = hosts;
     }
 

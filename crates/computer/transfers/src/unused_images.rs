@@ -1,4 +1,4 @@
-//! Removes the images that `deploy` has imported, once nothing [needs](crate::needed_images) them.
+//! Removes the images that the local `deploy` of earlier releases has imported, once nothing [needs](crate::needed_images) them.
 
 use crate::{Transfers, needed_images};
 use images::{CacheLimits, Listed, Source, Unpinned};

@@ -1,10 +1,11 @@
 //! Finds the names of a registry's images in Kubernetes objects.
 
+use registry_protocol::LOADED_IMAGE_ANNOTATION;
 use serde_json::Value;
 
 /// The resources with a Pod or a Pod template, and their kinds. ReplicaSets and ControllerRevisions hold the targets of
-/// rollbacks.
-pub const KINDS: [(&str, &str); 9] = [
+/// rollbacks. A policy of `cluster load` names an image for Pods that do not exist yet.
+pub const KINDS: [(&str, &str); 10] = [
     ("apps/deployments", "Deployment"),
     ("apps/statefulsets", "StatefulSet"),
     ("apps/daemonsets", "DaemonSet"),
@@ -14,6 +15,7 @@ pub const KINDS: [(&str, &str); 9] = [
     ("core/pods", "Pod"),
     ("apps/replicasets", "ReplicaSet"),
     ("apps/controllerrevisions", "ControllerRevision"),
+    ("admissionregistration.k8s.io/mutatingadmissionpolicies", "MutatingAdmissionPolicy"),
 ];
 /// The places of a Pod's spec in those kinds.
 const POD_SPECS: [&str; 4] =
@@ -30,6 +32,7 @@ pub fn all_image_names(object: &Value) -> Vec<String> {
         let references = containers.map(|container| &container["image"]).chain(volumes).filter_map(Value::as_str);
         images.extend(references.map(str::to_owned));
     }
+    images.extend(object["metadata"]["annotations"][LOADED_IMAGE_ANNOTATION].as_str().map(str::to_owned));
     images
 }
 

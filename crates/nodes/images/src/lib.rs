@@ -3,6 +3,7 @@
 //! The host pulls each image once, flattens its layers into an EROFS file system and attaches that file read-only to
 //! the nodes that need it. [`Store`] holds the files, and [`ImageService`] answers the nodes.
 
+mod account_registries;
 mod allowance;
 mod attachments;
 mod grants;
@@ -16,6 +17,7 @@ mod rootfs;
 mod service;
 mod store;
 
+pub use account_registries::AccountRegistries;
 pub use allowance::{AccountOf, SharedPulls};
 pub use http::{InvalidProxy, parse_proxy};
 pub use oci::Error;

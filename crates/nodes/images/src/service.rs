@@ -21,7 +21,7 @@ use compute_api::{Architecture, CallingNode, DiskAccess, DiskAttacher, NodeServi
 use image_registry::Registry;
 use oci::protocol::{Attached, DirectPull, KeptRequest, MAX_CREDENTIALS, Pull, PullStatus, Request};
 use oci::wire_messages::TEMPORARY_FAILURE_PREFIX;
-use oci::{DEFAULT_REGISTRY, Digest, Error, IoContext, Reference, blocking};
+use oci::{DEFAULT_REGISTRY, Digest, Error, IoContext, Reference, RegistryAuth, blocking};
 use runtime::{KeyedGuard, KeyedMutex, KeyedSemaphore, error_chain};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -32,7 +32,7 @@ use crate::pod_images::{self, PodImages};
 use crate::pull::{AccountImages, Puller};
 use crate::store::cache::Cache;
 use crate::store::{Owner, PinnedImage, full_name};
-use crate::{Options, OtherHosts, Overflow, Store};
+use crate::{AccountRegistries, Options, OtherHosts, Overflow, Store};
 
 const MAX_REQUEST_BYTES: usize = 128 << 10;
 /// The number of calls of one account that may read its Pods or Nodes at a time. The others wait.
@@ -45,10 +45,12 @@ const IMPORTED_HINT: &str = "`imagePullPolicy: Always`, the default for :latest,
 /// Why a node that cannot mount the host's images may be denied an image of its own account.
 const PULL_SECRET_HINT: &str =
     "it cannot mount the host's images, so it needs an image pull secret with a registry token";
+const CANNOT_MOUNT_REFUSAL: &str = "the kernel of this node lacks NBD or EROFS to mount the image";
+const INTERNAL_PORT_REFUSAL: &str = "the host of the account's registry has no port; remove it from the image's name";
 const PULL_SCOPE_REFUSAL: &str = "the token that has created this test cluster may not pull the image; use `cluster load`, \
                                   or a token with --allow push";
 const STORAGE_LIMIT_HINT: &str = "the account's storage limit has no room for it either; delete a volume or an image, \
-                                  run `cluster purge`, or add an image pull secret with a registry token";
+                                  or run `cluster purge`";
 
 /// The [`NodeService`] for [`oci::protocol::SERVICE`].
 pub struct ImageService {
@@ -59,8 +61,7 @@ pub struct ImageService {
     jobs: Arc<Mutex<Jobs>>,
     pod_images: Option<Arc<dyn PodImages>>,
     lookups: KeyedSemaphore<String>,
-    /// The names, as `HOST[:PORT]`, under which each cluster finds the registry of its own account.
-    account_registry_hosts: Vec<String>,
+    account_registries: AccountRegistries,
     overflow: Option<Overflow>,
     /// Allows one copy of kept images per cluster.
     staging_locks: KeyedMutex<String>,
@@ -120,7 +121,7 @@ impl ImageService {
             jobs: Arc::default(),
             pod_images: None,
             lookups: KeyedSemaphore::new(MAX_LOOKUPS_PER_ACCOUNT),
-            account_registry_hosts: Vec::new(),
+            account_registries: AccountRegistries::default(),
             overflow: None,
             staging_locks: KeyedMutex::default(),
             other_hosts: None,
@@ -142,8 +143,8 @@ impl ImageService {
 
     /// Serves the images on these hosts from the [`Registry`] of the calling cluster's account, without a credential.
     /// The [`SharedPulls`] determine the account.
-    pub fn with_account_registries(self, hosts: Vec<String>) -> Self {
-        Self { account_registry_hosts: hosts, ..self }
+    pub fn with_account_registries(self, account_registries: AccountRegistries) -> Self {
+        Self { account_registries, ..self }
     }
 
     /// Stores an image of an account's registry in `overflow` if the cache is full. Without this, the node pulls it.
@@ -152,11 +153,9 @@ impl ImageService {
     }
 
     /// Returns the images of the cluster's account, if `name` refers to its registry.
-    fn account_images(&self, cluster: &str, name: &Reference) -> Option<AccountImages> {
-        let account = (self.puller.shared.account_of)(cluster)?;
-        if !self.account_registry_hosts.iter().any(|host| host.eq_ignore_ascii_case(&name.registry)) {
-            return None;
-        }
+    fn account_images(&self, cluster: &str, name: &Reference, credentials: &[RegistryAuth]) -> Option<AccountImages> {
+        let owner = (self.puller.shared.account_of)(cluster);
+        let account = self.account_registries.select(owner, name, !credentials.is_empty())?;
         let registry = Registry::of_account(&self.clusters_dir, account);
         Some(AccountImages { account: account.to_owned(), registry, overflow: self.overflow.clone() })
     }
@@ -164,10 +163,9 @@ impl ImageService {
     /// Returns the caches in which a cluster's pulled images can be, in the order of lookup.
     fn caches(&self, cluster: &str) -> Vec<Cache> {
         let mut caches = Vec::new();
-        if let Some(overflow) = &self.overflow
-            && let Some(account) = (self.puller.shared.account_of)(cluster)
-        {
-            caches.push(overflow.open(account));
+        if let Some(overflow) = &self.overflow {
+            let owner = (self.puller.shared.account_of)(cluster);
+            caches.push(overflow.open(owner.unwrap_or(&self.account_registries.operator_account)));
         }
         caches.push(self.store.cache.clone());
         caches
@@ -276,7 +274,14 @@ impl ImageService {
             return Err(ApiError::bad_request(format!("a pull may have at most {MAX_CREDENTIALS} credentials")));
         }
         let spec_names = self.authorize(node, &name.to_string()).await?;
-        let is_own_image = self.account_images(&node.cluster, &name).is_some();
+        let is_own_image = self.account_images(&node.cluster, &name, &pull.credentials).is_some();
+        let is_internal = self.account_registries.is_internal(&name);
+        if is_internal && !is_own_image {
+            return Ok(PullStatus::Failed(INTERNAL_PORT_REFUSAL.to_owned()));
+        }
+        if is_internal && pull.in_cluster {
+            return Ok(PullStatus::Failed(CANNOT_MOUNT_REFUSAL.to_owned()));
+        }
         if is_own_image && !pull.in_cluster && !self.is_in_pull_scope(node, &spec_names).await? {
             return Ok(PullStatus::Failed(PULL_SCOPE_REFUSAL.to_owned()));
         }
@@ -300,6 +305,9 @@ impl ImageService {
                 return Ok(PullStatus::Failed(error_message(&error)));
             }
             return Ok(status);
+        }
+        if is_internal && let PullStatus::Direct(settings) = status {
+            return Ok(PullStatus::Failed(settings.reason.unwrap_or_default()));
         }
         Ok(self.mention_imported(&node.cluster, &name, status).await)
     }
@@ -351,7 +359,7 @@ impl ImageService {
         let (status, updates) = watch::channel(PullStatus::Pending(None));
         let job = Arc::new(PullJob { status, polled: Notify::new() });
         jobs.insert(pull.clone(), job.clone());
-        let own_images = self.account_images(cluster, name);
+        let own_images = self.account_images(cluster, name, &pull.request.credentials);
         let (puller, jobs_by_cluster, cluster, name) =
             (self.puller.clone(), self.jobs.clone(), cluster.to_owned(), name.clone());
         runtime::spawn(async move {
@@ -414,9 +422,10 @@ async fn run_pull(
     match result {
         Ok(Ok(repo_digest)) => PullStatus::Pulled(repo_digest),
         Ok(Err(error @ (Error::Forbidden { .. } | Error::CacheFull { .. }))) => {
-            tracing::info!(cluster, %name, %error, "the node pulls an image directly");
+            tracing::info!(cluster, %name, %error, "the host declines to pull an image");
             let mut reason = error_message(&error);
-            if own_images.as_ref().is_some_and(|images| images.overflow.is_some()) {
+            let has_storage_limit = (puller.shared.account_of)(cluster).is_some();
+            if has_storage_limit && own_images.as_ref().is_some_and(|images| images.overflow.is_some()) {
                 reason = format!("{reason}, and {STORAGE_LIMIT_HINT}");
             }
             PullStatus::Direct(DirectPull { reason: Some(reason), ..direct_pull_settings(options, name) })

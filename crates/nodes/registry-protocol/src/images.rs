@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Repository;
 
+/// The annotation of a policy of `cluster load` with the name of its image, which the server then keeps.
+pub const LOADED_IMAGE_ANNOTATION: &str = "socialweb.computer/loaded-image";
+
 /// An image, or another artifact with a manifest. The manifests that belong to an index are not listed separately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -6,5 +6,5 @@ mod images;
 mod names;
 
 pub use error::{Error, ErrorKind, Result};
-pub use images::{Image, ImageKind, Retention, deployment_tag};
+pub use images::{Image, ImageKind, LOADED_IMAGE_ANNOTATION, Retention, deployment_tag};
 pub use names::{Repository, Selector, parse_digest, parse_name};

@@ -10,5 +10,5 @@ pub mod version;
 pub mod wire_messages;
 
 pub use backups::{BackupGap, ClusterBackup, INTERRUPTED_RESTORE_ANNOTATION, INTERRUPTION_LIFETIME, RestoredCluster};
-pub use registry::{OWN_REGISTRY_HOST, registry_hosts};
+pub use registry::{OWN_REGISTRY_HOST, image_hosts, registry_hosts, stable_image_host};
 pub use tokens::{select_account, selected_account, token_account};

@@ -21,6 +21,22 @@ pub fn registry_hosts(public_url: &Url) -> Vec<String> {
     hosts
 }
 
+/// Returns each host with which a workload can refer to the registry of its account.
+pub fn image_hosts(public_url: &Url) -> Vec<String> {
+    let mut hosts = registry_hosts(public_url);
+    hosts.push(OWN_REGISTRY_HOST.to_owned());
+    hosts
+}
+
+/// Returns the host to write into workloads. A gateway without HTTPS is on loopback, where its port can change.
+pub fn stable_image_host(public_url: &Url) -> String {
+    if public_url.scheme() == "https" {
+        registry_hosts(public_url).swap_remove(0)
+    } else {
+        OWN_REGISTRY_HOST.to_owned()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -33,6 +49,17 @@ mod tests {
             ("http://127.0.0.1:8080", &["127.0.0.1:8080", "localhost:8080"]),
         ] {
             assert_eq!(registry_hosts(&url.parse().unwrap()), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_public_name_is_written_into_workloads() {
+        for (url, expected) in [
+            ("https://k8s.test", "k8s.test"),
+            ("http://127.0.0.1:8080", OWN_REGISTRY_HOST),
+            ("http://localhost", OWN_REGISTRY_HOST),
+        ] {
+            assert_eq!(stable_image_host(&url.parse().unwrap()), expected);
         }
     }
 }

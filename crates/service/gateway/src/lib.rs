@@ -59,7 +59,7 @@ pub use backups::RestoreRequest;
 pub use control_plane::{Account, AccountDirectory, ControlPlane};
 pub use error::{Error, ErrorKind, Result, StartError};
 pub use gateway_protocol::{BackupGap, ClusterBackup, RestoredCluster, registry_hosts, select_account};
-pub use gateway_protocol::{INTERRUPTED_RESTORE_ANNOTATION, INTERRUPTION_LIFETIME};
+pub use gateway_protocol::{INTERRUPTED_RESTORE_ANNOTATION, INTERRUPTION_LIFETIME, OWN_REGISTRY_HOST};
 pub use issuers::{InvalidIssuer, IssuerKind, IssuerReport, IssuerSettings, Issuers};
 pub use members::{FIRST_CREATED_AT_ANNOTATION, MemberAccess, first_creation_time};
 pub use methods::operator::{account_names, account_state};

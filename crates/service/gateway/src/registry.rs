@@ -85,6 +85,10 @@ impl Caller {
 #[async_trait]
 impl Quota for Caller {
     async fn storage(&self) -> image_registry::Result<Storage> {
+        // Only the free space of the disk limits the operator account.
+        if self.account.did.is_operator() {
+            return Ok(Storage::new(u64::MAX, 0));
+        }
         let report = self.gateway.control_plane.usage(&self.account).await.map_err(to_registry_error)?;
         Ok(Storage::new(report.limits.volume_bytes, report.usage.volume_bytes))
     }

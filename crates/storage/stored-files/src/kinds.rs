@@ -37,7 +37,7 @@ pub struct Declaration {
 pub enum Owner {
     /// A cluster, whose directory is `clusters/<logical cluster>`.
     Cluster,
-    /// An account, whose directory is `clusters/<account ID>`.
+    /// An account, whose directory is `clusters/<account ID>`. The operator account's ID is `root`.
     Account,
     /// The server's image store, whose directory is `images/<format version>`.
     ImageStore,

@@ -4,7 +4,7 @@
 
 use super::{Records, Requester};
 use crate::{Transfers, needed_images};
-use api::account::owning_account;
+use api::account::{ROOT, owning_account};
 use apimachinery::status::ApiError;
 use apiserver::registry::ClusterContent;
 use backup::archive::Record;
@@ -60,9 +60,8 @@ impl Transfers {
     }
 
     fn copy_images(&self, target: &str, images: &SavedImages) -> Result<(), ApiError> {
-        // The operator's clusters have no registry.
-        let Some(account) = owning_account(target) else { return Ok(()) };
-        let Some(saved_account) = owning_account(&images.source) else { return Ok(()) };
+        let account = owning_account(target).unwrap_or(ROOT);
+        let saved_account = owning_account(&images.source).unwrap_or(ROOT);
         let own_names = images.names.iter().filter_map(|name| own_image_name(name, &images.registry_hosts));
         let references: Vec<Reference> = own_names.filter_map(|name| Reference::parse(&name, String::new())).collect();
         if references.is_empty() {

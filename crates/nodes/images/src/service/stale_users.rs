@@ -51,7 +51,7 @@ impl ImageService {
 
     async fn read_again(&self, cluster: &str, repo_digest: &str, architecture: Architecture) -> Result<String, Error> {
         let name = Reference::parse(repo_digest, DEFAULT_REGISTRY)?;
-        match self.account_images(cluster, &name) {
+        match self.account_images(cluster, &name, &[]) {
             Some(images) => self.puller.pull_from_account(cluster, &name, architecture, &images).await,
             None if self.puller.options.direct => Err(Error::NotFound { reference: repo_digest.to_owned() }),
             None => self.puller.pull(cluster, &name, architecture, &[], &drop::<String>).await,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
 use image_registry::{Quota, Registry, Storage, api};
-use images::{Overflow, SharedPulls, StorageQuota};
+use images::{AccountRegistries, Overflow, SharedPulls, StorageQuota};
 use oci::protocol::{Pull, PullStatus, Request};
 use oci::{ARCHITECTURE, Digest};
 use serde_json::json;
@@ -17,6 +17,7 @@ use crate::host::{TestHost, assert_fails, pull_parameters};
 
 const HOST: &str = "gateway.invalid";
 const IMAGE: &str = "gateway.invalid/web:1";
+const INTERNAL_IMAGE: &str = "own.invalid/web:1";
 
 struct Unlimited;
 
@@ -29,7 +30,12 @@ impl Quota for Unlimited {
 
 fn with_accounts(host: TestHost) -> TestHost {
     let accounts = SharedPulls::new(|cluster| cluster.split_once('-').map(|(_, account)| account));
-    host.with_shared_pulls(accounts).with_account_registries(HOST)
+    let registries = AccountRegistries {
+        internal_host: "own.invalid".to_owned(),
+        gateway_hosts: vec![HOST.to_owned()],
+        operator_account: "root".to_owned(),
+    };
+    host.with_shared_pulls(accounts).with_account_registries(registries)
 }
 
 /// Pushes `web:1` with one layer, whose diff ID the configuration gives as `diff_id`.
@@ -74,6 +80,49 @@ async fn only_the_clusters_of_an_account_get_its_images() {
     push(&host, "bob", &own, Digest::of(&own), ARCHITECTURE).await;
     host.pull("web-bob", IMAGE, &[]).await.unwrap();
     assert_ne!(host.attach("web-bob", IMAGE).await.unwrap().rootfs, image.rootfs);
+}
+
+#[tokio::test]
+async fn only_the_clusters_of_the_operator_get_its_images() {
+    let host = with_accounts(TestHost::new(&[]).restart(|options, _| options.direct = true));
+    let private = layer("private", 10);
+    push(&host, "root", &private, Digest::of(&private), ARCHITECTURE).await;
+    for name in [IMAGE, INTERNAL_IMAGE] {
+        let pulled = host.pull("web", name, &[]).await.unwrap();
+        let image = host.attach("web", &pulled).await.unwrap();
+        assert_fails(host.pull("web-bob", &pulled, &[]).await, "in the registry of this cluster's account: not found");
+        for stolen in [name, &pulled, image.id.as_str()] {
+            assert_eq!(host.attach("web-bob", stolen).await, None, "{stolen}");
+        }
+    }
+    // A pull secret selects the registry of its token, but only at the gateway.
+    assert_fails(host.pull("web", IMAGE, &["token"]).await, "direct: ");
+    host.pull("web", INTERNAL_IMAGE, &["token"]).await.unwrap();
+}
+
+#[tokio::test]
+async fn no_node_is_sent_to_the_internal_host() {
+    let host = with_accounts(TestHost::new(&[]).restart(|options, limits| {
+        options.direct = true;
+        limits.max_bytes = 1 << 20;
+    }));
+    let content = layer("a", 2 << 20);
+    push(&host, "root", &content, Digest::of(&content), ARCHITECTURE).await;
+    let unmountable = Pull { in_cluster: true, ..pull_parameters(INTERNAL_IMAGE, &[]) };
+    for (pull, expected) in [(unmountable, "lacks NBD"), (pull_parameters("own.invalid:443/web:1", &[]), "has no port")]
+    {
+        let Ok(PullStatus::Failed(message)) = host.call("web", &Request::Pull(pull)).await else {
+            panic!("the pull did not fail with {expected:?}")
+        };
+        assert!(message.contains(expected), "{message}");
+    }
+    let too_large = host.pull("web", INTERNAL_IMAGE, &[]).await.unwrap_err();
+    assert!(too_large.contains("cache of 1 MiB") && !too_large.starts_with("direct"), "{too_large}");
+
+    let directory = host.path("overflow");
+    let host = host.with_overflow(Overflow::new(directory.clone(), 0, Arc::new(SmallQuota(directory))));
+    let pulled = host.pull("web", INTERNAL_IMAGE, &[]).await.unwrap();
+    assert!(host.attach("web", &pulled).await.is_some());
 }
 
 #[tokio::test]

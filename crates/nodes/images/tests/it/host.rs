@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use compute_api::image_keeper::ImageKeeper;
 use compute_api::{Architecture, CallingNode, DiskAccess, DiskAttacher, DiskError, MachineId, NodeService};
 use image_registry::PullScope;
-use images::{CacheLimits, ImageService, Listed, Options, PodImages, Store};
+use images::{AccountRegistries, CacheLimits, ImageService, Listed, Options, PodImages, Store};
 use node_api::disk::DiskAddress;
 use oci::RegistryAuth;
 use oci::protocol::{Attached, Image, Pull, PullStatus, Request};
@@ -96,8 +96,8 @@ impl TestHost {
         Self { service: self.service.with_shared_pulls(shared), ..self }
     }
 
-    pub(crate) fn with_account_registries(self, host: &str) -> Self {
-        Self { service: self.service.with_account_registries(vec![host.to_owned()]), ..self }
+    pub(crate) fn with_account_registries(self, registries: AccountRegistries) -> Self {
+        Self { service: self.service.with_account_registries(registries), ..self }
     }
 
     pub(crate) fn with_overflow(self, overflow: images::Overflow) -> Self {

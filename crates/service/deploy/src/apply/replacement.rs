@@ -8,6 +8,7 @@ use crate::objects::{Kind, annotation, find_container, is_managed, managed_selec
 use crate::origin::CHECKOUT_PREFIX;
 use crate::{Error, Settings, elements, list_path, text};
 use controller_runtime::Client;
+use gateway_protocol::OWN_REGISTRY_HOST;
 use oci::{DEFAULT_REGISTRY, Reference};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -17,14 +18,14 @@ pub(crate) const SOURCE_ANNOTATION: &str = "socialweb.computer/image-source";
 const MAX_NAMED_APPS: usize = 8;
 
 /// Returns the name of an image without its version. A local image is the same with and without the prefix that Docker or
-/// Podman gives it.
+/// Podman gives it, and in the account's registry.
 pub(crate) fn repository(image: &str) -> String {
     let Ok(Reference { registry, repository, .. }) = Reference::parse(image, DEFAULT_REGISTRY) else {
         return image.to_owned();
     };
     match registry.as_str() {
         DEFAULT_REGISTRY => repository.strip_prefix("library/").unwrap_or(&repository).to_owned(),
-        "localhost" => repository,
+        "localhost" | OWN_REGISTRY_HOST => repository,
         _ => format!("{registry}/{repository}"),
     }
 }
@@ -142,6 +143,7 @@ mod tests {
             ("checkout-01/web>localhost/web:1", "checkout-02/web>localhost/web:2", false),
             ("checkout-01/web>localhost/web:1", "checkout-01/web>localhost/web:2", true),
             ("web>localhost/web:1", "checkout-01/web>localhost/web:2", true),
+            ("localhost/web:1", "shop/web:2>registry.socialweb.internal/web:2", true),
             ("nginx:1", "docker.io/library/nginx:2", true),
             ("localhost/shop/web:1", "localhost/blog/web:1", false),
             ("shop.test/web:1", "blog.test/web:1", false),

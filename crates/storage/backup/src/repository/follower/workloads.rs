@@ -1,12 +1,12 @@
 //! Finds the owners of the container images that the entries of a moment can name.
 
 use crate::disk::file_names;
-use api::account::owning_account;
+use api::account::{ROOT, owning_account};
 use std::collections::BTreeSet;
 use std::path::Path;
 use stored_files::{Kind, Owner};
 
-/// The accounts in whose clusters a workload has changed. The operator's clusters have the empty name.
+/// The accounts in whose clusters a workload has changed.
 #[derive(Default)]
 pub(super) struct ChangedWorkloads(BTreeSet<String>);
 
@@ -15,10 +15,11 @@ impl ChangedWorkloads {
     pub(super) fn observe(&mut self, key: &[u8]) {
         let Ok(key) = str::from_utf8(key) else { return };
         let segments = Vec::from_iter(key.splitn(5, '/'));
-        if let ["r", "apps" | "batch", _, cluster, _] | ["r", "core", "pods" | "replicationcontrollers", cluster, _] =
-            segments[..]
+        if let ["r", "apps" | "batch", _, cluster, _]
+        | ["r", "admissionregistration.k8s.io", "mutatingadmissionpolicies", cluster, _]
+        | ["r", "core", "pods" | "replicationcontrollers", cluster, _] = segments[..]
         {
-            self.0.insert(owning_account(cluster).unwrap_or_default().to_owned());
+            self.0.insert(owning_account(cluster).unwrap_or(ROOT).to_owned());
         }
     }
 
@@ -34,8 +35,7 @@ impl ChangedWorkloads {
                 directories.insert((Kind::ImportedImages, owner));
             }
         }
-        let accounts = self.0.iter().filter(|account| !account.is_empty());
-        directories.extend(accounts.map(|account| (Kind::Registry, account.clone())));
+        directories.extend(self.0.iter().map(|account| (Kind::Registry, account.clone())));
         directories
     }
 }

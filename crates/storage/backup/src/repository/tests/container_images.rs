@@ -32,15 +32,17 @@ async fn assert_next_moment_has(server: &Server, follower: &mut Follower, path: 
 
 #[tokio::test]
 async fn the_first_moment_with_a_deployment_has_its_pushed_image() {
-    let directory = tempfile::tempdir().unwrap();
-    let server = Server::new(SERVER, directory.path()).await;
-    put(&server, format!("lc/{ACCOUNT}")).await;
-    let mut follower = server.follow().await;
-    advance(&mut follower).await;
+    for (account, cluster) in [(ACCOUNT, format!("shop-{ACCOUNT}")), (api::account::ROOT, "shop-0123abcd".to_owned())] {
+        let directory = tempfile::tempdir().unwrap();
+        let server = Server::new(SERVER, directory.path()).await;
+        put(&server, format!("lc/{account}")).await;
+        let mut follower = server.follow().await;
+        advance(&mut follower).await;
 
-    let layer = add_image(&server, Kind::Registry, ACCOUNT);
-    put(&server, format!("r/apps/deployments/shop-{ACCOUNT}/default/web")).await;
-    assert_next_moment_has(&server, &mut follower, &layer).await;
+        let layer = add_image(&server, Kind::Registry, account);
+        put(&server, format!("r/apps/deployments/{cluster}/default/web")).await;
+        assert_next_moment_has(&server, &mut follower, &layer).await;
+    }
 }
 
 #[tokio::test]
