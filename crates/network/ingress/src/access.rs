@@ -37,8 +37,8 @@ pub trait Visitors: Debug + Send + Sync + 'static {
     /// Returns the key, which all replicas share.
     async fn key(&self) -> Result<Key, BoxError>;
 
-    /// Returns the URL at which the members of a cluster sign in, if it can have members.
-    fn sign_in_url(&self, cluster: &str) -> Option<String>;
+    /// Returns the URL at which members sign in, once that is possible.
+    fn sign_in_url(&self) -> Option<String>;
 
     /// Returns the visitor, if a session of the gateway has access to `cluster`.
     async fn check_session(&self, cluster: &Cluster, session: &str) -> Result<Option<Visitor>, BoxError>;
@@ -174,8 +174,8 @@ impl Access {
         }
     }
 
-    pub(crate) fn sign_in_url(&self, cluster: &str) -> Option<String> {
-        self.sites.as_ref()?.visitors.sign_in_url(cluster)
+    pub(crate) fn sign_in_url(&self) -> Option<String> {
+        self.sites.as_ref()?.visitors.sign_in_url()
     }
 
     fn visitors(&self) -> Result<&dyn Visitors, Error> {
@@ -284,5 +284,5 @@ impl Access {
 
 fn undecided(error: BoxError) -> Error {
     tracing::warn!(error = runtime::error_chain(&*error), "cannot check the visitor of a private cluster");
-    Error::Unavailable("your access cannot be checked now; try again later".to_owned())
+    Error::Unavailable("your access cannot be checked now".to_owned())
 }

@@ -31,6 +31,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// A request gets this many attempts even after the endpoint timeout, because one failed attempt can outlast it.
 const MIN_ATTEMPTS: usize = 3;
 
+const CONNECTION_REFUSED: Error = Error::BadGateway("it accepts no connections");
+pub(crate) const CONNECTION_LOST: Error = Error::BadGateway("it closed the connection");
+
 pub(crate) fn service_ports(service: &Service) -> &[ServicePort] {
     service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default()
 }
@@ -81,6 +84,7 @@ pub(crate) struct Endpoint {
     node: String,
     /// Distinguishes Pods that reuse an address.
     pod_uid: Option<String>,
+    pod_name: Option<String>,
     pub(crate) uses_http2: bool,
 }
 
@@ -92,7 +96,8 @@ pub(crate) struct Balancer<'a> {
     client: IpAddr,
     /// The number of failed attempts for each address.
     failures: BTreeMap<SocketAddr, usize>,
-    last_error: Option<String>,
+    /// The Pod of the last failed attempt.
+    failed_pod: Option<ObjectKey>,
     /// Whether the last attempt failed to connect.
     was_refused: bool,
     /// Whether the request has waited for a wake, or for an application that starts after one.
@@ -119,7 +124,7 @@ impl<'a> Balancer<'a> {
             backend,
             client,
             failures: BTreeMap::new(),
-            last_error: None,
+            failed_pod: None,
             was_refused: false,
             has_waited: false,
             startup_deadline: None,
@@ -197,7 +202,7 @@ impl<'a> Balancer<'a> {
         self.has_waited.then_some(self.started_at)
     }
 
-    /// Connects through the endpoint's node. On failure, records the error and returns `None`.
+    /// Connects through the endpoint's node. On failure, records that and returns `None`.
     pub(crate) async fn connect(&mut self, endpoint: &Endpoint) -> Option<Box<dyn Stream>> {
         let cluster = &self.backend.service.cluster;
         let result = self.context.clusters.connect(cluster, &endpoint.node, endpoint.address).await;
@@ -207,8 +212,9 @@ impl<'a> Balancer<'a> {
                 Some(stream)
             }
             Err(error) => {
+                tracing::debug!(%cluster, %error, "cannot connect to a Pod");
                 self.was_refused = true;
-                self.record_failure(endpoint, error.to_string());
+                self.record_failure(endpoint);
                 None
             }
         }
@@ -221,9 +227,9 @@ impl<'a> Balancer<'a> {
     }
 
     /// Makes later attempts prefer other endpoints.
-    pub(crate) fn record_failure(&mut self, endpoint: &Endpoint, message: String) {
+    pub(crate) fn record_failure(&mut self, endpoint: &Endpoint) {
         *self.failures.entry(endpoint.address).or_default() += 1;
-        self.last_error = Some(message);
+        self.failed_pod = endpoint.pod_name.as_ref().map(|name| self.backend.service.sibling(name));
     }
 
     fn failure_count(&self, address: SocketAddr) -> usize {
@@ -243,14 +249,6 @@ impl<'a> Balancer<'a> {
         {
             return Err(Error::Unavailable("the cluster is stopped".to_owned()));
         }
-        let wake_failed = || {
-            // Only the message of a wake is public. The others can name Secrets and images.
-            let cause = match cluster.sleep_phase() {
-                Some(SleepPhase::Waking | SleepPhase::WakeFailed) => cluster.sleep_message(),
-                Some(SleepPhase::Asleep) | None => "its Pods are not running yet",
-            };
-            Error::Unavailable(format!("the cluster could not wake: {cause}"))
-        };
         let is_waking = matches!(cluster.sleep_phase(), Some(SleepPhase::Asleep | SleepPhase::Waking));
         let may_proceed = cluster.is_partly_awake() && self.select(table).is_some();
         let wake_timeout = cluster.wake_timeout(self.context.options.wake_timeout);
@@ -264,7 +262,7 @@ impl<'a> Balancer<'a> {
             return Ok(None);
         }
         if cluster.has_frozen_pods() {
-            return Err(wake_failed());
+            return Err(Error::WakeFailed);
         }
         if self.was_refused && self.startup_deadline.is_none() {
             self.startup_deadline =
@@ -276,15 +274,20 @@ impl<'a> Balancer<'a> {
         }
         self.timer.check()?;
         let has_time_left = is_starting || now < self.endpoint_deadline;
-        match (self.select(table), &self.last_error) {
-            (Some(endpoint), _) if has_time_left || self.total_failures() < MIN_ATTEMPTS => Ok(Some(endpoint)),
-            (None, _) if cluster.sleep_phase().is_some() => Err(wake_failed()),
-            (None, _) if has_time_left => Ok(None),
-            (_, Some(message)) => Err(Error::BadGateway(message.clone())),
-            (_, None) => {
-                Err(Error::Unavailable(format!("Service {}/{} has no ready Pod", service.namespace, service.name)))
-            }
+        match self.select(table) {
+            Some(endpoint) if has_time_left || self.total_failures() < MIN_ATTEMPTS => Ok(Some(endpoint)),
+            None if cluster.sleep_phase().is_some() => Err(Error::WakeFailed),
+            // The Pod was ready just long enough to end the wake.
+            None if is_starting && self.has_crashing_pod() => Err(Error::WakeFailed),
+            None if has_time_left => Ok(None),
+            _ if self.failures.is_empty() => Err(Error::NotReady),
+            _ if self.was_refused => Err(CONNECTION_REFUSED),
+            _ => Err(CONNECTION_LOST),
         }
+    }
+
+    fn has_crashing_pod(&self) -> bool {
+        self.failed_pod.as_ref().is_some_and(|pod| self.context.endpoints.keeps_crashing(pod))
     }
 
     /// Picks the endpoint with the fewest failures, and a ready one before one that is terminating but still serving.
@@ -295,10 +298,12 @@ impl<'a> Balancer<'a> {
             let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, self.client, candidate.address));
             (self.failure_count(candidate.address), !candidate.is_ready, hash)
         })?;
+        let pod = table.pod(candidate);
         Some(Endpoint {
             address: candidate.address,
             node: table.node(candidate)?.clone(),
-            pod_uid: table.pod_uid(candidate).cloned(),
+            pod_uid: pod.and_then(|pod| pod.uid.clone()),
+            pod_name: pod.and_then(|pod| pod.name.clone()),
             uses_http2: self.backend.uses_http2,
         })
     }

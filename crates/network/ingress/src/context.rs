@@ -140,7 +140,7 @@ impl Context {
     pub(crate) async fn load(&self, cluster: &str) -> Result<(), Error> {
         self.services.hibernation().wake(cluster).await.map_err(|error| {
             tracing::warn!(cluster, error = runtime::error_chain(&*error), "cannot load a hibernated cluster");
-            Error::Unavailable("the cluster could not be loaded; try again later".to_owned())
+            Error::Unavailable("the cluster could not be loaded".to_owned())
         })
     }
 

@@ -4,7 +4,7 @@
 //! exists only while a request uses it.
 
 use controller_runtime::{Informers, ObjectKey, Store};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use k8s_openapi::api::discovery::v1::{self as discovery, EndpointSlice};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -21,6 +21,8 @@ const SERVICE_INDEX: &str = "ingress.service";
 const MAX_CANDIDATES: usize = 5000;
 /// The lifetime of a table that depends on Pods, because changes of Pods are not tracked.
 const POD_LOOKUP_TTL: Duration = Duration::from_millis(250);
+/// A container is restarted at once, and again after ten seconds. That gives a database time to start.
+const CRASH_LOOP_RESTARTS: i32 = 2;
 
 /// The serving endpoints of one port of a Service.
 #[derive(Default)]
@@ -62,8 +64,8 @@ impl Table {
         self.endpoint(candidate)?.node_name.as_ref().or_else(|| self.nodes.get(&candidate.address.ip()))
     }
 
-    pub(crate) fn pod_uid(&self, candidate: &Candidate) -> Option<&String> {
-        self.endpoint(candidate)?.target_ref.as_ref()?.uid.as_ref()
+    pub(crate) fn pod(&self, candidate: &Candidate) -> Option<&ObjectReference> {
+        self.endpoint(candidate)?.target_ref.as_ref()
     }
 
     fn lacks_nodes(&self) -> bool {
@@ -136,6 +138,16 @@ impl Endpoints {
             }
         });
         Self { slices, pods, ports }
+    }
+
+    /// Whether a container of a Pod has crashed again after several restarts.
+    pub(crate) fn keeps_crashing(&self, pod: &ObjectKey) -> bool {
+        let Some(pod) = self.pods.get(pod) else { return false };
+        let mut containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+        containers.any(|container| {
+            let is_running = container.state.as_ref().is_some_and(|state| state.running.is_some());
+            container.restart_count >= CRASH_LOOP_RESTARTS && !is_running
+        })
     }
 
     /// Returns the state that all requests to a port share.

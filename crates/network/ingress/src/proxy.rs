@@ -7,15 +7,16 @@ mod pool;
 mod private;
 mod replicas;
 
+pub(crate) use headers::authority_of;
 pub(crate) use https::SUPPORTED_ANNOTATIONS;
 pub(crate) use pool::Pool;
 pub(crate) use replicas::request_choice;
 
 use crate::access::{self, Grant, Visit};
 use crate::annotations;
-use crate::backend::{Backend, Balancer};
+use crate::backend::{Backend, Balancer, CONNECTION_LOST};
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, Recipient};
 use crate::limits::Permit;
 use crate::listener::Connection;
 use crate::private_routes::Destination;
@@ -53,8 +54,9 @@ pub(crate) async fn handle(
     request: Request<Incoming>,
 ) -> ProxyResponse {
     let mut record = RequestRecord::new(context);
+    let recipient = Recipient::of(request.uri(), request.headers());
     let result = route(context, connection, request, &mut record).await;
-    let response = result.unwrap_or_else(|error| error.into_response().map(Either::Right));
+    let response = result.unwrap_or_else(|error| error.into_response(&recipient).map(Either::Right));
     record.finish(response.status());
     response
 }
@@ -200,7 +202,7 @@ async fn forward(
         let access_end = if is_stream { guard.access_end(context, cluster) } else { None };
         return Ok(response.map(|body| ResponseBody { body, timeout, access_end, _guard: Some(guard) }));
     }
-    let unexpected = || Error::BadGateway("it switched protocols without an upgrade request".to_owned());
+    let unexpected = || Error::BadGateway("it switched protocols without an upgrade request");
     spawn_relay(context, cluster, client_upgrade.ok_or_else(unexpected)?, hyper::upgrade::on(&mut response), guard);
     Ok(response.map(|body| ResponseBody { body, timeout: None, access_end: None, _guard: None }))
 }
@@ -229,7 +231,7 @@ async fn send(
             None => {
                 let deadline = balancer.timer.deadline();
                 let Some(stream) = timeouts::until(deadline, balancer.connect(&endpoint)).await? else { continue };
-                Sender::handshake(stream, &endpoint).await.map_err(|error| Error::BadGateway(error.to_string()))?
+                Sender::handshake(stream, &endpoint).await.map_err(|error| lost_connection(&error))?
             }
         };
         let mut request = Request::new(body);
@@ -246,17 +248,21 @@ async fn send(
             Err(failure) => failure,
         };
         pool.remove(cluster, &endpoint);
-        let (unsent_request, message) = (failure.take_message(), failure.into_error().to_string());
-        body = match unsent_request {
+        body = match failure.take_message() {
             Some(request) => request.into_body(),
             None if replays_left > 0 && waited_since.is_none() => {
                 replays_left -= 1;
                 Either::Right(Empty::new())
             }
-            None => return Err(Error::BadGateway(message)),
+            None => return Err(lost_connection(&failure.into_error())),
         };
-        balancer.record_failure(&endpoint, message);
+        balancer.record_failure(&endpoint);
     }
+}
+
+fn lost_connection(error: &dyn std::fmt::Display) -> Error {
+    tracing::debug!(%error, "a connection to a Pod has failed");
+    CONNECTION_LOST
 }
 
 /// Relays an upgraded connection, such as a WebSocket, in a new task.

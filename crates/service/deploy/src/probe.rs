@@ -18,7 +18,9 @@ pub async fn probe(url: &Url, request: RequestBuilder) -> Result<(), String> {
     let status = response.status();
     if response.headers().get("proxy-status").is_some_and(|value| value == api::ingress::PROXY_STATUS) {
         let body = response.chunk().await.map_err(describe)?.unwrap_or_default();
-        let cause: String = String::from_utf8_lossy(&body).trim().chars().take(MAX_ERROR_CHARS).collect();
+        // The lines before the cause are for visitors.
+        let text = String::from_utf8_lossy(&body);
+        let cause: String = text.lines().last().unwrap_or_default().chars().take(MAX_ERROR_CHARS).collect();
         return Err(format!("{url} responds with {status}: {cause}"));
     }
     if status.is_server_error() {

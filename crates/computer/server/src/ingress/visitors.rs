@@ -2,7 +2,6 @@
 
 use api::Cluster;
 use api::access::tickets::{Key, Visitor};
-use api::account::account_of;
 use async_trait::async_trait;
 use runtime::BoxError;
 use std::sync::{Arc, OnceLock};
@@ -61,9 +60,7 @@ impl ingress::Visitors for Visitors {
         Ok(visitor_key(&*self.vault).await?)
     }
 
-    fn sign_in_url(&self, cluster: &str) -> Option<String> {
-        // The operator's own clusters belong to no account.
-        account_of(cluster)?;
+    fn sign_in_url(&self) -> Option<String> {
         Some(self.gateway.get()?.visitor_sign_in_url())
     }
 

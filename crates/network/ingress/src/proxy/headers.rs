@@ -14,6 +14,12 @@ const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto")
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const INVALID_HOST: Error = Error::BadRequest("the request needs exactly one valid Host header");
 
+/// Returns the host and port that a request names.
+pub(crate) fn authority_of(uri: &Uri, headers: &HeaderMap) -> Option<Authority> {
+    let from_header = || Authority::try_from(headers.get(HOST)?.as_bytes()).ok();
+    uri.authority().cloned().or_else(from_header)
+}
+
 /// The host and path that a request addresses.
 pub(super) struct Target {
     /// Lowercase, without a port or a trailing dot.
@@ -27,8 +33,7 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn parse(head: &Parts) -> Result<Self, Error> {
-        let from_header = || Authority::try_from(head.headers.get(HOST)?.as_bytes()).ok();
-        let authority = head.uri.authority().cloned().or_else(from_header).ok_or(INVALID_HOST)?;
+        let authority = authority_of(&head.uri, &head.headers).ok_or(INVALID_HOST)?;
         if head.headers.get_all(HOST).iter().count() > 1 || authority.as_str().contains(['@', '*']) {
             return Err(INVALID_HOST);
         }

@@ -4,7 +4,7 @@ use super::headers::Target;
 use super::https::{self, HTTP_PORT, HTTPS_PORT};
 use super::{ProxyResponse, RequestGuard, forward};
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, Recipient};
 use crate::gateway_api::{self, Filters, MatchedRule, PathChange, Query, Redirect, RequestedHost};
 use crate::listener::Connection;
 use crate::timeouts::Timeouts;
@@ -114,6 +114,7 @@ pub(super) async fn serve(
         return Ok(response);
     }
     let origin = request.headers().get(ORIGIN).cloned();
+    let recipient = Recipient::of(request.uri(), request.headers());
     let redirect = changes.filters().find_map(|filters| filters.redirect.as_ref());
     let result = match (redirect, picked) {
         (Some(redirect), _) => {
@@ -132,7 +133,7 @@ pub(super) async fn serve(
         (None, None) => Err(Error::InvalidRule("it has no backend".to_owned())),
     };
     let is_error = result.is_err();
-    let mut response = result.unwrap_or_else(|error| error.into_response().map(Either::Right));
+    let mut response = result.unwrap_or_else(|error| error.into_response(&recipient).map(Either::Right));
     // Without these headers, a script could not read the status of the proxy's own errors.
     if let Some(cors) = cors {
         cors.apply(origin.as_ref(), response.headers_mut());

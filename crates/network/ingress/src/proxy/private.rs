@@ -21,10 +21,8 @@ use std::ops::ControlFlow;
 
 /// Limits the work for one request. A browser has two cookies, unless another site has added some over plain HTTP.
 const MAX_TICKETS: usize = 4;
-const NO_CREDENTIAL: Error = Error::Unauthorized(
-    "this site is private; open it in a browser as a member, use a share link, or send a secret in the header \
-     Socialweb-Access",
-);
+const NO_CREDENTIAL: Error =
+    Error::Unauthorized("the request has no session, and no secret in the header Socialweb-Access");
 const INVALID_SECRET: Error =
     Error::Unauthorized("the secret in the header Socialweb-Access is unknown, has expired or was revoked");
 const INVALID_URL: Error = Error::BadRequest("the URL is invalid");
@@ -133,9 +131,7 @@ impl Request<'_> {
             return Ok(None);
         }
         if origins::is_foreign(self.head, |url| self.is_own_url(url)) {
-            return Err(Error::Forbidden(
-                "this site is private, and accepts no requests from the pages of other sites",
-            ));
+            return Err(Error::Forbidden("a private site accepts no requests from the pages of other sites"));
         }
         tickets.sort_by_key(|(name, _)| *name != cookies::MEMBER);
         let key = access.key().await?;

@@ -115,7 +115,10 @@ impl Proxy {
     pub(crate) async fn create_service(&self, cluster: &str, name: &str, nodes: &[&str]) {
         let ports = json!([{"name": "a", "port": 80}, {"name": "b", "port": 81, "appProtocol": "kubernetes.io/h2c"}]);
         self.create::<Service>(cluster, name, json!({"spec": {"ports": ports}})).await;
-        let endpoint = |(index, node)| json!({"addresses": [format!("10.244.{index}.2")], "nodeName": node});
+        let endpoint = |(index, node)| {
+            let pod = json!({"name": format!("{name}-{index}")});
+            json!({"addresses": [format!("10.244.{index}.2")], "nodeName": node, "targetRef": pod})
+        };
         let endpoints: Value = nodes.iter().enumerate().map(endpoint).collect();
         let metadata = json!({"labels": {"kubernetes.io/service-name": name}});
         let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints});

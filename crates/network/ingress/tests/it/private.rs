@@ -55,7 +55,7 @@ impl Visitors for FakeGateway {
         Ok(key())
     }
 
-    fn sign_in_url(&self, _cluster: &str) -> Option<String> {
+    fn sign_in_url(&self) -> Option<String> {
         Some("https://gateway.example/authorize".to_owned())
     }
 

@@ -90,11 +90,11 @@ async fn every_wait_ends_with_the_reason() {
     let timeout = Duration::from_millis(100);
     let proxy = Proxy::start(Options { wake_timeout: timeout, endpoint_timeout: timeout, ..Options::default() }).await;
     proxy.expose("second", &["refusing"]).await;
-    proxy.expect("second.test", "/", "did not respond: connection refused").await;
+    proxy.expect("second.test", "/", "did not respond: it accepts no connections").await;
     proxy.expose("first", &[]).await;
-    proxy.expect("first.test", "/", "web has no ready Pod").await;
+    proxy.expect("first.test", "/", "the application is not ready").await;
     proxy.edit_cluster("first", |cluster| cluster.status.sleep = Some(SleepStatus::default()));
-    proxy.expect("first.test", "/", "the cluster could not wake: its Pods are not running yet").await;
+    proxy.expect("first.test", "/", "first.test: This site failed to start").await;
     proxy.edit_cluster("first", |cluster| cluster.spec.running = Some(false));
     proxy.expect("first.test", "/", "the cluster is stopped").await;
 }

@@ -1,14 +1,18 @@
 //! Tests requests to an application without a readiness probe, which refuses connections for a while after a wake.
 
 use crate::fixture::{Proxy, backend, read_until};
-use api::sleep::SleepStatus;
+use api::sleep::{CONDITION, SleepPhase, SleepStatus};
 use api::suspension::LAST_WAKE_CONDITION;
+use controller_runtime::DeleteOptions;
 use ingress::Options;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 use std::time::{Duration, Instant};
-use test_support::eventually;
+use test_support::{WAIT_TIMEOUT, eventually};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: first.test\r\n\r\n";
@@ -90,7 +94,7 @@ async fn the_wait_for_the_application_ends_at_the_wake_timeout() {
     let proxy = Proxy::start(Options { endpoint_timeout: Duration::ZERO, wake_timeout, ..Options::default() }).await;
     proxy.expose("first", &["refusing"]).await;
     end_wake(&proxy, Timestamp::now());
-    let refused = || proxy.expect("first.test", "/", "did not respond: connection refused");
+    let refused = || proxy.expect("first.test", "/", "did not respond: it accepts no connections");
     tokio::join!(refused(), refused());
 }
 
@@ -99,4 +103,40 @@ async fn the_request_that_wakes_a_cluster_reaches_the_application_once() {
     let proxy = start("crashing", 80).await;
     read_until(&mut wake_with(&proxy, GET).await, "502 Bad Gateway").await;
     assert_eq!(proxy.backend_connection_count(), 1);
+}
+
+#[tokio::test]
+async fn a_failed_wake_names_the_site_and_nothing_in_the_cluster() {
+    let proxy = Proxy::start(Options::default()).await;
+    proxy.expose("first", &[]).await;
+    proxy.edit_cluster("first", |cluster| {
+        let message = "waiting for Deployment default/web: a container is in the state CrashLoopBackOff";
+        cluster.status.sleep = Some(SleepStatus { phase: SleepPhase::WakeFailed, ..SleepStatus::default() });
+        cluster.status.conditions = vec![conditions::new(CONDITION, "False", "WakeFailed", message, Timestamp::now())];
+    });
+    for (accept, expected) in [
+        ("text/html", "<p class=\"site\">first.test</p>\n<h1>This site failed to start</h1>"),
+        ("*/*", "\r\n\r\nfirst.test: This site failed to start. Try again later."),
+    ] {
+        let mut socket =
+            proxy.send(&format!("GET / HTTP/1.1\r\nHost: first.test:80\r\nAccept: {accept}\r\n\r\n")).await;
+        let mut response = String::new();
+        tokio::time::timeout(WAIT_TIMEOUT, socket.read_to_string(&mut response)).await.unwrap().unwrap();
+        assert!(response.starts_with("HTTP/1.1 503") && response.contains(expected), "{response}");
+        assert!(!response.contains("Deployment") && !response.contains("CrashLoop"), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn the_wait_for_the_application_ends_when_its_pod_keeps_crashing() {
+    let proxy = start("starting", 80).await;
+    let mut socket = wake_with(&proxy, GET).await;
+    wait_for_attempts(&proxy, 1).await;
+    let container = json!({
+        "name": "web", "image": "web", "imageID": "", "ready": false, "restartCount": 2,
+        "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+    });
+    proxy.create::<Pod>("first", "web-0", json!({"status": {"containerStatuses": [container]}})).await;
+    proxy.client("first").delete::<EndpointSlice>("", "web", &DeleteOptions::default()).await.unwrap();
+    read_until(&mut socket, "This site failed to start").await;
 }

@@ -29,7 +29,7 @@ fn a_request_wakes_a_cluster_that_is_asleep_and_hibernated() -> Result<()> {
     wait_until_asleep(&env, "app")?;
     wait_until_hibernated(&env, "app")?;
     let cluster = env.root_kubectl().get("cluster/app")?;
-    Site::of_cluster(&cluster)?.expect("/", 503, "it requests cpu 2, but the largest node has")?;
+    Site::of_cluster(&cluster)?.expect("/", 503, "This site failed to start")?;
 
     wait_until_asleep(&env, "app")?;
     wait_until_hibernated(&env, "app")?;

@@ -10,7 +10,7 @@ use e2e::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 
 const GROUP: &str = "gateway.networking.k8s.io";
-const WAKE_FAILURE: &str = "it requests cpu 2, but the largest node has";
+const WAKE_FAILURE: &str = "This site failed to start";
 
 /// The CRDs store `v1beta1`, as those of early releases do, while the server watches `v1`.
 pub(crate) fn install_crds(kubectl: &Kubectl) -> Result<()> {

@@ -93,7 +93,7 @@ impl Runner {
         let variables = [("SOCIALWEB_TOKEN", token), ("PR", number)];
         let preview = site(&self.run_guide("--expires-after", &variables)?.ok()?)?;
         assert_eq!(preview.host, format!("shop-pr-{number}.localhost"));
-        preview.expect("/", 401, "this site is private")?;
+        preview.expect("/", 401, "This site is private")?;
         let cluster = format!("pr-{number}");
         let visit_token = self.run(token, &format!("cluster access token {cluster}"))?.ok()?;
         preview.expect_with_secret(visit_token.trim(), "staging\n")?;

@@ -28,13 +28,13 @@ const CLUSTER: &str = "app";
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(6);
 
 #[test]
-fn a_wake_that_cannot_succeed_answers_503_with_the_reason() -> Result<()> {
+fn a_wake_that_cannot_succeed_answers_503_and_tells_only_the_owner_why() -> Result<()> {
     let (env, kubectl, site) = start_cluster(Mode::InProcess, "--max-node-cpus=1")?;
     kubectl.apply(&SITE_MANIFEST.replace("env:", "resources: {requests: {cpu: 2}}\n          env:"))?;
     enable_sleep(&env)?;
     wait_until_asleep(&env, CLUSTER)?;
     let reason = "it requests cpu 2, but the largest node has";
-    site.expect("/", 503, reason)?;
+    site.expect("/", 503, "This site failed to start")?;
     let error = env.run(&["cluster", "wake", CLUSTER]).err().context("the wake succeeded")?;
     ensure!(format!("{error:#}").contains(reason), "unexpected error: {error:#}");
 

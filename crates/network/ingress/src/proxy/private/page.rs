@@ -4,6 +4,7 @@ use super::{INVALID_URL, OwnResponse};
 use crate::error::{Error, text_response};
 use api::access::tickets;
 use http::{HeaderValue, StatusCode, header};
+use visitor_page::escape;
 
 const SCRIPT: &str = include_str!("page.ts");
 
@@ -38,9 +39,4 @@ pub(super) fn render(path: &str, posts: &[Post]) -> Result<OwnResponse, Error> {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::try_from(policy).map_err(|_| INVALID_URL)?);
     Ok(response)
-}
-
-/// Escapes the value of an attribute in double quotes.
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('"', "&quot;").replace('<', "&lt;").replace('>', "&gt;")
 }

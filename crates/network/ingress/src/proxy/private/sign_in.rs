@@ -1,8 +1,8 @@
 //! Gives a browser the cookie of a host name, in exchange for a share link or for the gateway's one-time code.
 
-use super::{OwnResponse, Request, redirect};
+use super::{OwnResponse, Request, finish_response, redirect};
 use crate::access::{Site, cookies};
-use crate::error::Error;
+use crate::error::{Error, Recipient};
 use api::access::CredentialKind;
 use api::access::tickets::{self, Audience, Callback, SignInRequest, Subject};
 use http::request::Parts;
@@ -12,6 +12,8 @@ use serde::Deserialize;
 
 /// The cookie of a member also ends with the member's session.
 pub(super) const MEMBER_COOKIE_LIFETIME: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// The cookie of a share link outlasts its ticket, so that its guest learns that the link has ended.
+const ENDED_LINK_LIFETIME: SignedDuration = SignedDuration::from_hours(30 * 24);
 const ATTEMPT_LIFETIME: SignedDuration = SignedDuration::from_mins(30);
 /// A browser keeps at most this many unfinished sign-ins for a host name, which limits the size of its requests.
 const MAX_ATTEMPTS: usize = 8;
@@ -20,13 +22,10 @@ const MAX_RETURN_PATH_BYTES: usize = 2048;
 const ATTEMPT_ID_DIGITS: usize = 12;
 const COOKIE_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b',').add(b';').add(b'\\').add(b'%');
 
-const NO_SIGN_IN: Error = Error::Unauthorized("this site is private; ask its owner for a share link");
-const INVALID_LINK: Error =
-    Error::Forbidden("this share link is unknown, has expired or was revoked; ask the site's owner for a new one");
-pub(super) const INVALID_CODE: Error =
-    Error::Forbidden("this sign-in has expired or was already used; open the site again");
-const OTHER_BROWSER: Error =
-    Error::Forbidden("this browser has not started this sign-in, or it refuses cookies; open the site again");
+const NO_SIGN_IN: Error = Error::Unauthorized("members cannot sign in now");
+const INVALID_LINK: Error = Error::LinkEnded { sign_in_url: None };
+pub(super) const INVALID_CODE: Error = Error::SignInExpired("this sign-in has expired or was already used");
+const OTHER_BROWSER: Error = Error::SignInExpired("this browser has not started this sign-in, or it refuses cookies");
 
 /// The parameters of a share link.
 #[derive(Default, Deserialize)]
@@ -62,11 +61,12 @@ impl Request<'_> {
         self.continue_to(&query.path, &subject, &[cookie]).await
     }
 
-    /// Sends the browser to the gateway. The path to return to stays in the browser, together with the nonce.
+    /// Sends the browser to the gateway, unless it has the cookie of a share link, which must have ended. The
+    /// path to return to stays in the browser, together with the nonce.
     pub(super) async fn start_sign_in(&self) -> Result<OwnResponse, Error> {
         let access = &self.context.access;
         let Site { cluster, object, .. } = &self.site;
-        let url = access.sign_in_url(cluster).ok_or(NO_SIGN_IN)?;
+        let url = access.sign_in_url().ok_or(NO_SIGN_IN)?;
         let key = access.key().await?;
         let nonce = tickets::random_token();
         let state = tickets::digest(&nonce);
@@ -87,7 +87,16 @@ impl Request<'_> {
         let name = object.metadata.name.clone().unwrap_or_default();
         let request = SignInRequest { cluster: cluster.to_string(), name, origin, state, ticket };
         let query = serde_urlencoded::to_string(&request).map_err(|error| Error::Unavailable(error.to_string()))?;
-        redirect(&format!("{url}?{query}"), &set_cookies)
+        let url = format!("{url}?{query}");
+        if !self.has_link_cookie() {
+            return redirect(&url, &set_cookies);
+        }
+        let recipient = Recipient::of(&self.head.uri, &self.head.headers);
+        finish_response(Error::LinkEnded { sign_in_url: Some(url) }.into_response(&recipient), &set_cookies)
+    }
+
+    fn has_link_cookie(&self) -> bool {
+        cookies::own(&self.head.headers, self.context.access.uses_https()).any(|(name, _)| name == cookies::LINK)
     }
 
     pub(super) async fn finish_sign_in(&self) -> Result<OwnResponse, Error> {
@@ -109,10 +118,14 @@ impl Request<'_> {
         };
         access.forget(&self.site, &subject);
         if access.check(&self.site, &subject).await?.is_none() {
-            return Err(Error::Forbidden("you are not a member of this site's cluster; ask its owner"));
+            return Err(Error::NotMember);
         }
         let cookie = self.ticket_cookie(cookies::MEMBER, &subject, Timestamp::now() + MEMBER_COOKIE_LIFETIME).await?;
-        self.continue_to(&path, &subject, &[cookie, self.deleted_cookie(attempt)]).await
+        let mut set_cookies = vec![cookie, self.deleted_cookie(attempt)];
+        if self.has_link_cookie() {
+            set_cookies.push(self.deleted_cookie(cookies::LINK));
+        }
+        self.continue_to(&path, &subject, &set_cookies).await
     }
 
     /// Responds to a callback that cannot be used. The browser may have a valid cookie by now, from another tab.
@@ -150,7 +163,10 @@ impl Request<'_> {
         let access = &self.context.access;
         let key = access.key().await?;
         let ticket = key.sign(&self.site.object, Audience::Cookie(&self.target.host), &subject.to_string(), expires_at);
-        let lifetime_seconds = expires_at.as_second() - Timestamp::now().as_second();
+        let mut lifetime_seconds = expires_at.as_second() - Timestamp::now().as_second();
+        if name == cookies::LINK {
+            lifetime_seconds += ENDED_LINK_LIFETIME.as_secs();
+        }
         Ok(cookies::set(name, &ticket, lifetime_seconds, access.uses_https()))
     }
 

@@ -118,3 +118,23 @@ async fn a_server_without_https_sets_a_plain_cookie() {
     scene.expect("GET /", &format!("{plain}{}", cookie_header(&response)), SERVED).await;
     scene.expect("GET /", &format!("{plain}Accept: text/html\r\n"), "origin=http%3A%2F%2Ffirst.test%3A8080").await;
 }
+
+#[tokio::test]
+async fn a_guest_learns_that_the_link_has_ended() {
+    let scene = Scene::start("https://*.test", LONG_INTERVAL).await;
+    let token = scene.add_credential(CredentialKind::Link, in_an_hour());
+    let opened = scene.request(&format!("GET {LINK_PATH}?token={token}"), "").await;
+    let max_age = header(&opened, "set-cookie").split("; ").find_map(|part| part.strip_prefix("Max-Age="));
+    assert!(max_age.unwrap().parse::<u32>().unwrap() > 24 * 3600, "the cookie ends with the link: {opened}");
+
+    scene.edit_rules(|rules| rules.credentials.clear());
+    let cookie = cookie_header(&opened);
+    let browser = format!("{PAGE_LOAD}Accept: text/html\r\n{cookie}");
+    let page = scene.expect("GET /", &browser, "<h1>This share link has ended</h1>").await;
+    assert!(page.contains(FORBIDDEN) && page.contains("href=\"https://gateway.example/authorize?"), "{page}");
+    scene.expect("GET /", &cookie, "first.test: This site is private.").await;
+
+    let attempt = scene.start_sign_in("first.test", "/").await;
+    let cookies = format!("{cookie}{}", attempt.cookie);
+    scene.expect(&scene.authorize(&attempt, SESSION), &cookies, "socialweb-access-link=; Path=/; Max-Age=0").await;
+}

@@ -130,7 +130,7 @@ fn check_further_app(cli: &Cli, server: &str) -> Result<()> {
     ensure!(run.errors.contains("the URL of search is private"), "{run:?}");
     let url = run.ok()?;
     let search = site(&url)?;
-    search.expect("/", 401, "this site is private")?;
+    search.expect("/", 401, "This site is private")?;
     first.expect("/", 200, "served")?;
     let secret = cli.output(&create_secret)?;
     until("the header secret", WAIT_TIMEOUT, || Ok(search.expect_with_secret(secret.trim(), "served").is_ok()))?;
@@ -139,7 +139,7 @@ fn check_further_app(cli: &Cli, server: &str) -> Result<()> {
     deploy("--name web --no-wait")?.ok()?;
     deploy("--name search --no-wait")?.ok()?;
     first.expect("/", 200, "served")?;
-    search.expect("/", 401, "this site is private")?;
+    search.expect("/", 401, "This site is private")?;
     deploy("--name search --url-access public --no-wait")?.ok()?;
     search.wait_for("/", 200, "served")?;
     cli.output(&format!("{server} cluster delete shop")).map(drop)

@@ -83,7 +83,7 @@ mod long {
         run(&kubectl, "create quota team --hard=limits.memory=2Gi")?;
         // Quotas do not affect the replacements that already exist.
         run(&kubectl, "delete pods --all")?;
-        site.expect("/", 503, "waiting for Deployment default/site: a quota rejects its Pods")?;
+        site.expect("/", 503, "This site failed to start")?;
         wait_for_description(&env, "StatefulSet default/db cannot start: failed quota: team")?;
 
         run(&kubectl, "delete quota team")?;
