@@ -11,6 +11,7 @@
 
 mod batching;
 mod blockers;
+mod crashes;
 mod decide;
 mod empty_nodes;
 mod images;

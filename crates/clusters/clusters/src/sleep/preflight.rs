@@ -34,7 +34,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use values::Values;
 
-/// The type of the Cluster's condition with the details of a failed wake. Anonymous clients see the `Asleep` condition.
+/// The type of the Cluster's condition with the details of a failed wake.
 const WAKE_BLOCKED: &str = "WakeBlocked";
 /// A check is repeated, because no watch covers all that admission depends on.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);

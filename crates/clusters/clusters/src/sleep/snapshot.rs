@@ -2,11 +2,13 @@
 //! (*sleep*) and starts them again (*wake*).
 
 use super::blockers::{self, qualified_name};
+use super::crashes::CrashCheck;
 use super::empty_nodes;
 use super::stuck::Stuck;
 use api::Cluster;
 use api::sleep::{SleepMode, SleepPhase, WAIT_ANNOTATION, WAKE_ANNOTATION};
 use controller_runtime::{ApiResource, Informers, ObjectKey};
+use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolumeClaim, Pod, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -18,8 +20,7 @@ use std::sync::Arc;
 
 /// Reasons of the Cluster's `Scaling` condition which mean that no node will start for a pending Pod.
 const PERMANENT_SCALING_REASONS: [&str; 4] = ["PodTooLarge", "Unschedulable", "MaxNodesReached", "AccountLimitReached"];
-/// Reasons of a waiting container that need a fix by the user. `CrashLoopBackOff` is not among them, because an
-/// application may exit until its database is up.
+/// Reasons of a waiting container that need a fix by the user. [`CrashCheck`] judges `CrashLoopBackOff`.
 const PERMANENT_CONTAINER_REASONS: [&str; 4] =
     ["ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName", "CreateContainerConfigError"];
 
@@ -104,6 +105,7 @@ pub(super) fn read(
         empty_nodes::exclude(&mut nodes, &mut pods);
     }
     let fingerprint = format!("{:08x}", reader.checksum.clone().finalize());
+    let crash_check = CrashCheck::new(cluster, &pods);
     for pod in pods.iter().filter(|pod| !is_terminating(pod) && !is_finished(pod)) {
         let owner = controller_of(&pod.metadata);
         let index = match owner.and_then(|owner| reader.index_by_uid.get(&owner.uid)) {
@@ -128,7 +130,8 @@ pub(super) fn read(
             workload.ready_pods += 1;
         } else if workload.delay.as_ref().is_none_or(|delay| delay.is_permanent) {
             // A Pod that can still start takes precedence over one that cannot.
-            workload.delay = Some(stuck.delay_of(pod).unwrap_or_else(|| delay_of(pod, cluster)));
+            let crash = || crash_check.as_ref()?.delay_of(pod);
+            workload.delay = Some(stuck.delay_of(pod).or_else(crash).unwrap_or_else(|| delay_of(pod, cluster)));
         }
     }
     let blocker = if mode == SleepMode::Suspend {
@@ -216,11 +219,17 @@ impl Reader<'_> {
 }
 
 pub(super) fn is_ready(pod: &Pod) -> bool {
-    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    ready_since(pod).is_some()
 }
 
-/// Explains why a Pod is not ready. Anonymous clients see the text, so it omits the messages of containers.
+/// Returns `None` for a Pod that is not ready.
+pub(super) fn ready_since(pod: &Pod) -> Option<Timestamp> {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let ready = conditions.find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
+    Some(ready.last_transition_time.as_ref().map(|time| time.0).unwrap_or_default())
+}
+
+/// Explains why a Pod is not ready. All members see the text, so it omits the messages of containers.
 pub(super) fn delay_of(pod: &Pod, cluster: &Cluster) -> Delay {
     if node_of(pod).is_empty() {
         return scaling_delay(cluster);

@@ -75,7 +75,7 @@ impl Stuck {
         self.has_pod(pod) && !pods::tolerates_cordon(pod)
     }
 
-    /// Explains why a Pod is not ready, if its status is incomplete or outdated. Anonymous clients see the text.
+    /// Explains why a Pod is not ready, if its status is incomplete or outdated. All members see the text.
     pub(super) fn delay_of(&self, pod: &Pod) -> Option<Delay> {
         if self.has_pod(pod) {
             let message = "its Pod cannot start; `kubectl describe pod` shows the cause".to_owned();
@@ -96,7 +96,7 @@ impl Stuck {
         if self.descriptions.is_empty() {
             return;
         }
-        // Anonymous clients see the message of a wake.
+        // All members see the message of a wake.
         if cluster.sleep_phase().is_some_and(|phase| phase != SleepPhase::Asleep) {
             return;
         }

@@ -52,7 +52,7 @@ impl DiscardedNode {
 /// Suspends and resumes the nodes of logical clusters.
 ///
 /// Both operations accept nodes in any state that an interrupted call of either has left, and dropping a future cancels
-/// it. Anonymous clients see the messages, so these must name neither paths nor hosts.
+/// it. All members see the messages, so these must name neither paths nor hosts.
 #[async_trait]
 pub trait NodeSuspender: Send + Sync + 'static {
     /// Explains why a machine on a host of this server can never be suspended.

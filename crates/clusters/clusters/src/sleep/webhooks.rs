@@ -4,7 +4,7 @@
 //! *backend* is the Service of such a webhook, with the Pods that it selects.
 
 use super::blockers::{is_running, qualified_name};
-use super::snapshot::{delay_of, is_ready};
+use super::snapshot::{delay_of, ready_since};
 use crate::{conditions, observe};
 use api::Cluster;
 use api::sleep::{WEBHOOKS_CONDITION, reviews_new_pods};
@@ -165,12 +165,8 @@ fn state_of_pod(pod: &Pod, cluster: &Cluster) -> State {
         // The reason may be about another Pod. The timeout runs for a starting Pod, but does not end early.
         return if may_never_fit { State::Starting } else { State::WaitingForNode };
     }
-    if is_ready(pod) {
-        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let since = conditions
-            .find(|condition| condition.type_ == "Ready")
-            .and_then(|ready| ready.last_transition_time.as_ref());
-        return State::ReadySince(since.map(|time| time.0).unwrap_or_default());
+    if let Some(since) = ready_since(pod) {
+        return State::ReadySince(since);
     }
     let mut containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
     let is_crashing = containers.any(|container| container.restart_count >= CRASH_LOOP_RESTARTS);

@@ -21,7 +21,7 @@ pub(super) enum Cause {
 }
 
 impl Cause {
-    /// Anonymous clients see this text, so it names no object.
+    /// All members see this text, so it names no object.
     pub(super) fn public_text(self) -> &'static str {
         match self {
             Self::Admission => "admission rejects its Pods",
