@@ -33,7 +33,7 @@ export const input = readInput<Input>();
 export const TIMEOUT_MS = 180_000;
 const POLL_INTERVAL_MS = 200;
 
-const ALLOWED_HOSTS = ["localhost", "127.0.0.1", ...(input.hosts ?? [])];
+const ALLOWED_HOSTS = ["localhost", "*.localhost", "127.0.0.1", ...(input.hosts ?? [])];
 
 const CHROMIUM_FLAGS = [
   ...OFFLINE_FLAGS,
@@ -59,7 +59,7 @@ function recordProblems(context: BrowserContext): string[] {
   });
   context.on("request", (request) => {
     const { protocol, hostname } = new URL(request.url());
-    if (protocol.startsWith("http") && !ALLOWED_HOSTS.includes(hostname))
+    if (protocol.startsWith("http") && !ALLOWED_HOSTS.includes(hostname) && !hostname.endsWith(".localhost"))
       problems.push(`external request to ${request.url()}`);
   });
   return problems;

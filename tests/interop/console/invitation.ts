@@ -99,7 +99,8 @@ async function accept(page: Page, invitation: string): Promise<void> {
 
 async function signInFromPrivateUrl(page: Page): Promise<void> {
   await openSignedOut(page, ordersUrl("from=bookmark"));
-  await waitForText(page, "to open the page that you asked for");
+  await link(page, "Sign in").click();
+  await waitForText(page, "to open the private site");
   await signInAtIssuer(page, "bob");
   await expectOrders(page, "from=bookmark");
 }
@@ -108,8 +109,12 @@ async function signInFromPrivateUrl(page: Page): Promise<void> {
 async function refuseStranger(page: Page): Promise<void> {
   const stranger = await openOtherBrowser(page);
   await stranger.goto(ordersUrl("from=stranger"), { waitUntil: "commit" });
+  await link(stranger, "Sign in").click();
   await signInAtIssuer(stranger, "carol");
-  await waitForText(stranger, "this site is private; ask its owner to add");
+  await heading(stranger, "You are not a member of this private site").waitFor();
+  await waitForText(stranger, new URL(shop).hostname);
+  await waitForText(stranger, "Ask the site's owner to add did:sso:");
+  await checkPage(stranger, "not-a-member");
   assert.equal(new URL(stranger.url()).origin, input.origin);
   assert(!(await shopCookies(stranger)).includes(MEMBER_COOKIE), "the stranger has the cookie of a member");
   await stranger.context().close();

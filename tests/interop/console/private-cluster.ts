@@ -28,7 +28,7 @@ export const { shop, secondHost, otherTenant } = input as typeof input &
 /** The app responds with "orders" and the query that it has received. */
 export const ordersUrl = (query: string) => `${shop}/cgi-bin/orders?${query}`;
 
-const REFUSAL = "this site is private";
+const REFUSAL = "This site is private";
 const LINKS_CARD = "Share links and header secrets";
 
 export async function expectOrders(page: Page, query: string): Promise<void> {
@@ -105,7 +105,8 @@ async function createAndRevokeShareLink(page: Page): Promise<void> {
   await until("the end of the link", () => guest.evaluate(async (url) => (await fetch(url)).status === 403, shareLink));
   assert.equal((await guest.goto(shareLink))?.status(), 403);
   await guest.goto(ordersUrl("from=cookie"), { waitUntil: "commit" });
-  await heading(guest, "Sign in").waitFor();
+  await heading(guest, "This share link has ended").waitFor();
+  await checkPage(guest, "link-ended");
   await guest.context().close();
 }
 

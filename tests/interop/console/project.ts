@@ -14,6 +14,7 @@ import {
   heading,
   link,
   row,
+  sessionHeaders,
   signIn,
   submitDialog,
   waitForText,
@@ -27,13 +28,9 @@ async function submitProject(page: Page) {
     { name: "migrate", image, entrypoint: ["true"], runsOnce: true, dependsOn: ["db"] },
     { name: "web", image, entrypoint: ["httpd", "-f"], ...web },
   ];
-  const body = JSON.stringify({ cluster: "prod", name: "shop", services });
-  const { status, text } = await page.evaluate(async (body) => {
-    const request = { method: "POST", headers: { "content-type": "application/json" }, body };
-    const response = await fetch("/xrpc/computer.socialweb.gateway.deployProject", request);
-    return { status: response.status, text: await response.text() };
-  }, body);
-  assert.equal(status, 200, text);
+  const request = { data: { cluster: "prod", name: "shop", services }, headers: await sessionHeaders(page) };
+  const response = await page.request.post("/xrpc/computer.socialweb.gateway.deployProject", request);
+  assert.equal(response.status(), 200, await response.text());
   await page.reload();
 }
 

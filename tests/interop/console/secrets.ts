@@ -14,6 +14,7 @@ import {
   link,
   openTab,
   row,
+  sessionHeaders,
   signIn,
   submitDialog,
   waitForText,
@@ -33,7 +34,7 @@ async function reveal(page: Page, version: number): Promise<string[]> {
 /** Adds a version outside the page, as another client would. */
 async function putElsewhere(page: Page, values: object) {
   const data = { cluster: "dev", path: PATH, ...values };
-  const response = await page.request.post(`${METHODS}.putSecret`, { data, headers: { origin: input.origin } });
+  const response = await page.request.post(`${METHODS}.putSecret`, { data, headers: await sessionHeaders(page) });
   assert.equal(response.status(), 200);
 }
 

@@ -1,8 +1,19 @@
 // Shows the address of an Ingress, enables sleep, and wakes the cluster. Its Pod fits no node, so no node starts.
 
 import assert from "node:assert/strict";
-import { input, runScenario, screenshot } from "./harness.ts";
-import { IMAGE, button, createCluster, downloadKubeconfig, field, openTab, row, signIn, waitForText } from "./steps.ts";
+import { runScenario, screenshot } from "./harness.ts";
+import {
+  IMAGE,
+  button,
+  createCluster,
+  downloadKubeconfig,
+  field,
+  openTab,
+  row,
+  sessionHeaders,
+  signIn,
+  waitForText,
+} from "./steps.ts";
 
 await runScenario(async (page) => {
   await signIn(page);
@@ -23,7 +34,8 @@ await runScenario(async (page) => {
   await field(page, "Discard emptyDir volumes").check();
   await button(page, "Save changes").click();
   await waitForText(page, "Settings saved");
-  const saved = await page.request.get("/xrpc/computer.socialweb.gateway.listClusterDetails");
+  const headers = await sessionHeaders(page);
+  const saved = await page.request.get("/xrpc/computer.socialweb.gateway.listClusterDetails", { headers });
   assert.deepEqual(((await saved.json()) as { clusters: { spec: { sleep: object } }[] }).clusters[0].spec.sleep, {
     afterSeconds: 15,
     mode: "suspend",
@@ -43,7 +55,7 @@ await runScenario(async (page) => {
   await screenshot(page, "waking");
 
   // A sleep that `cluster sleep` requests has the same notice.
-  const request = { data: { name: "shop" }, headers: { origin: input.origin } };
+  const request = { data: { name: "shop" }, headers };
   assert.equal((await page.request.post("/xrpc/computer.socialweb.gateway.sleepCluster", request)).status(), 200);
   await openTab(page, "Overview");
   await button(page, "Wake").waitFor();

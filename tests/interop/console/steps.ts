@@ -72,6 +72,19 @@ export async function signIn(page: Page, typed = input.handle, handle = input.ha
   await button(page, `Account: ${handle}`).waitFor();
 }
 
+/** Opens a link of `socialweb-computer console`. */
+export async function signInAsOperator(page: Page, url: string): Promise<void> {
+  await page.goto(url, { waitUntil: "commit" });
+  await button(page, "Sign in as operator").click();
+  await button(page, "Account: operator").waitFor();
+}
+
+/** Returns the headers that a request needs beside the cookie, to have the session of `page`. */
+export async function sessionHeaders(page: Page): Promise<Record<string, string>> {
+  const key = await page.evaluate(() => localStorage.getItem("sessionKey"));
+  return { origin: input.origin, "socialweb-session-key": key ?? "" };
+}
+
 export async function createCluster(page: Page, name: string): Promise<void> {
   await button(page, "New cluster").click();
   await field(page, "Name").fill(name);

@@ -16,6 +16,7 @@ import {
   heading,
   link,
   row,
+  sessionHeaders,
   signIn,
   submitDialog,
   waitForText,
@@ -28,10 +29,11 @@ type OwnerCall = (method: string, body: object) => Promise<void>;
 
 async function keepOwnerSession(page: Page): Promise<OwnerCall> {
   const cookie = (await page.context().cookies()).map(({ name, value }) => `${name}=${value}`).join("; ");
+  const headers = { ...(await sessionHeaders(page)), "content-type": "application/json", cookie };
   return async (method, body) => {
     const response = await fetch(`${input.origin}/xrpc/computer.socialweb.gateway.${method}`, {
       method: "POST",
-      headers: { origin: input.origin, "content-type": "application/json", cookie },
+      headers,
       body: JSON.stringify(body),
     });
     assert.equal(response.status, 200, await response.text());
@@ -103,10 +105,10 @@ async function submitOlderForm(page: Page, asOwner: OwnerCall, url: URL, image: 
   await asOwner("deployImage", { cluster: "shop", name: "shop", image });
   const account = await field(page, "Working in").inputValue();
   const query = new URLSearchParams({ cluster: "shop", name: "shop", account }).toString();
-  const readRollout = async (path: string) => (await (await fetch(path)).json()) as { outcome?: string };
+  const headers = await sessionHeaders(page);
   await until("the owner's release", async () => {
-    const state = await page.evaluate(readRollout, `/xrpc/computer.socialweb.gateway.getRollout?${query}`);
-    return state.outcome === "Worked";
+    const response = await page.request.get(`/xrpc/computer.socialweb.gateway.getRollout?${query}`, { headers });
+    return ((await response.json()) as { outcome?: string }).outcome === "Worked";
   });
 
   await field(page, "Variables").fill("GREETING=hi");

@@ -13,6 +13,10 @@ pub const API_PREFIX: &str = "swt_";
 /// The length of an account key, before it is encoded in hexadecimal.
 pub const ACCOUNT_KEY_BYTES: usize = 16;
 
+/// The start of the URL fragment in which a gateway without HTTPS gives the console its session key. A semicolon and the
+/// page's own fragment follow the key.
+pub const SESSION_KEY_FRAGMENT: &str = "session-key=";
+
 /// The start of the repositories of `cluster load`. A token with the action `test` may push only to these.
 pub const LOADED_IMAGE_PREFIX: &str = "socialweb-test/";
 
@@ -24,6 +28,12 @@ pub fn loaded_image_tag(cluster: &str, id: &str) -> String {
 /// Returns the cluster in a [`loaded_image_tag`].
 pub fn cluster_of_loaded_image(tag: &str) -> Option<&str> {
     tag.split_once('.').map(|(cluster, _)| cluster)
+}
+
+/// Returns the session key in the URL at which a sign-in ends. The cookie followed by the key is the session's token.
+pub fn session_key_in(url: &str) -> Option<&str> {
+    let (_, fragment) = url.split_once('#')?;
+    Some(fragment.strip_prefix(SESSION_KEY_FRAGMENT)?.split_once(';')?.0)
 }
 
 /// Returns the token of a session with which its user acts as a member of `owner` or, for `None`, in their own account.

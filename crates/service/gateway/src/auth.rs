@@ -17,7 +17,6 @@ use crate::members::{Member, selection};
 use crate::permissions::Permissions;
 use crate::service::Gateway;
 use crate::sessions::{Session, SessionKind, TOKEN_PREFIX, api_tokens};
-use crate::site::CookieKind;
 use crate::{Account, Error, ErrorKind, Result};
 use api::Workspace;
 use api::account::{Denial, workspace_name};
@@ -245,7 +244,7 @@ fn bearer_token(parts: &Parts) -> Result<Option<&str>> {
 }
 
 fn session_cookie(gateway: &Gateway, parts: &Parts) -> Result<String> {
-    let token = gateway.site.cookie(&parts.headers, CookieKind::Session);
+    let token = crate::session_key::join(&gateway.site, &parts.headers);
     let token = token.ok_or_else(|| ErrorKind::Unauthorized.with("sign in, or send a service token"))?;
     // The dispatcher has checked the header's value.
     let needs_origin = !parts.method.is_safe() || parts.headers.contains_key(header::UPGRADE);
@@ -270,6 +269,9 @@ pub(crate) async fn authorize(
         if access != Access::Revoke && reports_suspension(gateway, session).await? {
             return Err(suspended(gateway, did).await?);
         }
+        return Err(session_ended());
+    }
+    if session.is_some_and(|session| crate::session_key::may_have_leaked(gateway, session)) {
         return Err(session_ended());
     }
     let is_token = session.is_some_and(|session| !session.is_sign_in());

@@ -6,10 +6,15 @@ pub(crate) struct Asset {
     pub(crate) body: &'static [u8],
 }
 
-/// Returns the file for a URL path. The console keeps its other routes in the URL fragment.
+/// Whether a URL path is that of the console's page. The console keeps its other routes in the URL fragment.
+pub(crate) fn is_page(path: &str) -> bool {
+    matches!(path, "/" | "/device")
+}
+
+/// Returns the file for a URL path.
 pub(crate) fn asset(path: &str) -> Option<Asset> {
     let (content_type, body): (_, &[u8]) = match path {
-        "/" | "/device" => ("text/html; charset=utf-8", include_bytes!("../console/index.html")),
+        _ if is_page(path) => ("text/html; charset=utf-8", include_bytes!("../console/index.html")),
         "/assets/console.js" => ("text/javascript; charset=utf-8", include_bytes!("../console/dist/console.js")),
         "/assets/console.css" => ("text/css; charset=utf-8", include_bytes!("../console/dist/console.css")),
         "/assets/xterm.js" => ("text/javascript; charset=utf-8", include_bytes!("../console/dist/xterm.js")),

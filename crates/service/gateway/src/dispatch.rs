@@ -65,7 +65,8 @@ async fn serve(gateway: Arc<Gateway>, address: IpAddr, mut request: Request) -> 
 }
 
 async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Result<Response> {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
+    crate::session_key::move_to_header(&mut parts);
     if let Some(downloads) = &gateway.options.agent_downloads
         && parts.uri.path().starts_with(renting::AGENT_PATH)
     {
@@ -144,7 +145,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         }
         Handler::StartSignIn => {
             let input = Input::read(&parts, body, MAX_BODY_BYTES, limits.read_timeout).await?;
-            sign_in::start(AnonymousCall { gateway, address, input }, &parts.headers).await
+            sign_in::start(AnonymousCall { gateway, address, input }, &parts).await
         }
         Handler::SignInCallback => Ok(sign_in::callback(&gateway, address, &parts).await),
         Handler::VisitorSignIn => Ok(crate::private_sites::sign_in::serve(&gateway, &parts).await),

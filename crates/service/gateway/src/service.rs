@@ -30,6 +30,7 @@ use vault::Vault;
 const SIGN_INS_PREFIX: &str = "gateway/sign-ins/";
 const ISSUER_SIGN_INS_PREFIX: &str = "gateway/issuer-sign-ins/";
 const DEVICE_LOGINS_PREFIX: &str = "gateway/device-logins/";
+const CONSOLE_LINKS_PREFIX: &str = "gateway/console-links/";
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 /// At the account limit, the accounts are counted again at most this often.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(10);
@@ -51,6 +52,9 @@ pub(crate) struct Gateway<C: ?Sized = dyn ControlPlane> {
     pub(crate) issuer_sign_ins: PendingLogins<PendingIssuerSignIn>,
     /// Unfinished command-line logins.
     pub(crate) device_logins: PendingLogins<DeviceLogin>,
+    /// The operator's unused links to the console.
+    pub(crate) console_links: PendingLogins<()>,
+    pub(crate) started_at: jiff::Timestamp,
     pub(crate) address_rates: RateLimiter<IpAddr>,
     /// Limits the lookups of the replica that owns a request's account.
     pub(crate) routing_rates: RateLimiter<IpAddr>,
@@ -131,6 +135,7 @@ async fn expire_periodically(gateway: Arc<Gateway>) {
         let expired = tokio::try_join!(
             gateway.sign_ins.expire(now),
             gateway.issuer_sign_ins.expire(now),
+            gateway.console_links.expire(now),
             gateway.device_logins.expire(now)
         );
         if let Err(error) = expired {
@@ -165,6 +170,8 @@ impl<C: AccountDirectory + ?Sized> Gateway<C> {
             policy: PolicyChecker::new(&options, resolver.clone(), vault.clone()),
             sign_ins: PendingLogins::new(vault.clone(), SIGN_INS_PREFIX, &options.limits),
             issuer_sign_ins: PendingLogins::new(vault.clone(), ISSUER_SIGN_INS_PREFIX, &options.limits),
+            console_links: PendingLogins::new(vault.clone(), CONSOLE_LINKS_PREFIX, &options.limits),
+            started_at: jiff::Timestamp::now(),
             device_logins: PendingLogins::new(vault, DEVICE_LOGINS_PREFIX, &options.limits),
             address_rates: RateLimiter::new(options.limits.requests_per_second),
             routing_rates: RateLimiter::new(options.limits.requests_per_second),

@@ -13,7 +13,7 @@ use crate::routes::{CALLBACK_PATH, CLIENT_METADATA_PATH, FORMER_CLIENT_METADATA_
 use crate::service::Gateway;
 use crate::sessions::{SessionKind, Sessions};
 use crate::site::{CookieKind, Site};
-use crate::{Account, Error, ErrorKind, Limits, Result, StartError};
+use crate::{Account, Error, ErrorKind, Limits, Result, StartError, console, console_link, session_key};
 use api::account::Denial;
 use atproto::oauth::{self, CallbackParams, ClientConfig, PendingAuthorization};
 use atproto::{AtIdentifier, Did, Handle, Identity, ResolveError, Secret, Url};
@@ -138,25 +138,26 @@ impl BrowserBinding {
     }
 }
 
-/// Serves `POST /oauth/login`, which returns the URL of the account's or the issuer's authorization page.
-pub(crate) async fn start(
-    AnonymousCall { gateway, address, input }: AnonymousCall,
-    headers: &HeaderMap,
-) -> Result<Response> {
+/// Serves `POST /oauth/login`, which returns the URL of the account's or the issuer's authorization page. The
+/// operator's link needs no such page.
+pub(crate) async fn start(AnonymousCall { gateway, address, input }: AnonymousCall, parts: &Parts) -> Result<Response> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Login {
         handle: Option<String>,
         issuer: Option<String>,
+        link: Option<Secret>,
         return_to: Option<String>,
     }
-    let Login { handle, issuer, return_to } = input.parse()?;
+    let Login { handle, issuer, link, return_to } = input.parse()?;
     let return_url = gateway.site.return_url(return_to.as_deref().unwrap_or("/"));
     let return_url = return_url.ok_or_else(|| Error::invalid("returnTo must be a short path on this gateway"))?;
-    let handle = match (handle, issuer) {
-        (Some(handle), None) => handle,
-        (None, Some(name)) => return flow::start(&gateway, address, headers, &name, return_url).await,
-        _ => return Err(Error::invalid("give either handle or issuer")),
+    let headers = &parts.headers;
+    let handle = match (handle, issuer, link) {
+        (Some(handle), None, None) => handle,
+        (None, None, Some(secret)) => return console_link::redeem(&gateway, parts, &secret, &return_url).await,
+        (None, Some(name), None) => return flow::start(&gateway, address, headers, &name, return_url).await,
+        _ => return Err(Error::invalid("give one of handle, issuer and link")),
     };
     let identity = resolve_login(&gateway, address, &handle).await?;
     let identifier = identity.handle.map_or(identity.did.into(), AtIdentifier::from);
@@ -205,8 +206,14 @@ pub(crate) fn redirect_with_session(
     lifetime: Duration,
     return_url: &Url,
 ) -> Response {
-    let set_cookie = gateway.site.set_cookie(CookieKind::Session, token.expose(), lifetime);
-    ([(header::SET_COOKIE, set_cookie)], Redirect::to(return_url.as_str())).into_response()
+    let (set_cookie, url) = hand_over(gateway, token, lifetime, return_url);
+    ([(header::SET_COOKIE, set_cookie)], Redirect::to(url.as_str())).into_response()
+}
+
+/// Returns the Set-Cookie header of a new session, and the URL that the browser must open next.
+pub(crate) fn hand_over(gateway: &Gateway, token: &Secret, lifetime: Duration, return_url: &Url) -> (String, Url) {
+    let (cookie, url) = session_key::split(&gateway.site, token, return_url);
+    (gateway.site.set_cookie(CookieKind::Session, cookie, lifetime), url)
 }
 
 pub(crate) fn redirect_after_error(return_url: Option<&Url>, error: &Error) -> Response {
@@ -229,7 +236,7 @@ pub(crate) fn redirect_with_code(return_url: Option<&Url>, code: &str) -> Respon
 
 /// Keeps the console's page on which the sign-in started, so that another attempt has the same destination.
 fn error_location(return_url: Option<&Url>, code: &str) -> String {
-    let Some(url) = return_url.filter(|url| matches!(url.path(), "/" | "/device")) else {
+    let Some(url) = return_url.filter(|url| console::is_page(url.path())) else {
         return format!("/?error={code}");
     };
     let query = url.query().map(|query| format!("&{query}")).unwrap_or_default();

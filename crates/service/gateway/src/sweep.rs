@@ -43,6 +43,7 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
             && let Err(error) = tokio::try_join!(
                 gateway.sign_ins.delete_abandoned(),
                 gateway.issuer_sign_ins.delete_abandoned(),
+                gateway.console_links.delete_abandoned(),
                 gateway.device_logins.delete_abandoned()
             )
         {

@@ -292,12 +292,14 @@ pub fn output(response: &Response) -> Result<Value> {
     Ok(serde_json::from_slice(&response.body)?)
 }
 
-/// Returns the cookie that a response sets.
+/// Returns the cookie that a response sets. A browser sends the session key apart from it, and the gateway joins the two.
+/// This client joins them itself.
 pub fn cookie(response: &Response) -> Result<Credential> {
     let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next());
     let cookie =
         cookie.with_context(|| format!("no cookie is set; the location is {:?}", response.header("location")))?;
-    Ok(Credential::Cookie(cookie.to_owned()))
+    let key = response.header("location").and_then(gateway_protocol::tokens::session_key_in);
+    Ok(Credential::Cookie(format!("{cookie}{}", key.unwrap_or_default())))
 }
 
 /// Returns the content of a JSON string, and fails for any other type.

@@ -195,9 +195,10 @@ async fn sign_in(http: &HttpClient, status: &Status, handle: &Handle) -> Result<
     cookie(&http.send(Request::get(callback_url.await?).header(header::COOKIE, cookie(&started)?)).await?)
 }
 
-/// Returns the `name=value` of the cookie that a response sets. The gateway reports a failure in a redirect.
+/// Returns the `name=value` of the cookie that a response sets, with its session key. The gateway reports a failure in a redirect.
 fn cookie(response: &Response) -> Result<String> {
     let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next());
     let location = response.header("location").unwrap_or_default();
-    cookie.map(String::from).with_context(|| format!("the gateway returned {} {location}", response.status))
+    let cookie = cookie.with_context(|| format!("the gateway returned {} {location}", response.status))?;
+    Ok(format!("{cookie}{}", gateway::session_key_in(location).unwrap_or_default()))
 }

@@ -1,5 +1,7 @@
 // The entry point. Shows the console while there is a session, and the sign-in page otherwise.
 
+// This import is first, because it removes secrets from the URL that other modules read.
+import { linkSecret } from "./api/session-key";
 import { pollAccount } from "./api/account";
 import { connection } from "./api/http";
 import { h, mount, redraw } from "./core/dom";
@@ -40,6 +42,7 @@ connection.onSessionEnded = (denial) => {
 };
 
 if (callbackError) showSignIn({ error: callbackError });
+if (linkSecret) showSignIn({ linkSecret });
 // `socialweb-computer login` opens this page for new OAuth tokens, whether or not the browser has a session.
 const query = new URLSearchParams(location.search);
 if (query.has("renew")) {

@@ -4,6 +4,7 @@ import type { Condition, KubeObject } from "../kubernetes/types";
 import { getJson, postJson, send, withQuery } from "./http";
 import type { MarketSettings, Rental } from "./market";
 import { inSelectedAccount } from "./selection";
+import { pathWithKey } from "./session-key";
 import type { SshEndpoint } from "./ssh";
 
 const CLUSTER = "/xrpc/com.publicdomainrelay.temp.cluster";
@@ -16,10 +17,11 @@ export type Resources = Record<"clusters" | "nodes" | "volumeBytes" | "apiBytes"
 export interface Session {
   did: string;
   handle?: string;
-  /** Replaces the handle of a person who signs in through an issuer. */
+  /** Replaces the handle of the operator account, and of a person who signs in through an issuer. */
   name?: string;
-  limits: Resources;
-  usage: Resources;
+  /** The operator account has none. */
+  limits: Partial<Resources>;
+  usage: Partial<Resources>;
   /** Present if the gateway rents nodes. */
   market?: { defaultProvider: string; signInRequired: boolean; signInExpiresAt?: string; signInExpiresSoon?: boolean };
   /** Present if the gateway has an SSH server. */
@@ -162,7 +164,7 @@ export const gateway = {
   updateCluster: (name: string, spec: Settings) => postJson(`${GATEWAY}.updateCluster`, { name, spec }),
   forkCluster: (source: string, name: string, options: CopyOptions) =>
     postJson(`${GATEWAY}.forkCluster`, { source, name, ...options }, COPY_TIMEOUT_MS),
-  exportClusterUrl: (name: string) => inSelectedAccount(withQuery(`${GATEWAY}.exportCluster`, { name })),
+  exportClusterUrl: (name: string) => pathWithKey(inSelectedAccount(withQuery(`${GATEWAY}.exportCluster`, { name }))),
   importCluster: (name: string, archive: Blob, options: CopyOptions) => {
     const request = { method: "POST", headers: { "content-type": "application/octet-stream" }, body: archive };
     return send(withQuery(`${GATEWAY}.importCluster`, { name, ...options }), request, COPY_TIMEOUT_MS);

@@ -1,6 +1,7 @@
 // Sends requests to the gateway and tracks whether it is reachable.
 
 import { inSelectedAccount } from "./selection";
+import { headersWithKey } from "./session-key";
 
 const REQUEST_TIMEOUT_MS = 90_000;
 /** The start of a Kubernetes error. It names the object, which the page already shows. */
@@ -39,7 +40,8 @@ export function withQuery(path: string, query: Query): string {
 export async function send(url: string, init: RequestInit, timeoutMs = REQUEST_TIMEOUT_MS): Promise<Response> {
   const timeout = AbortSignal.timeout(timeoutMs);
   const signal = init.signal ? AbortSignal.any([init.signal, timeout]) : timeout;
-  const response = await fetch(inSelectedAccount(url), { ...init, signal, cache: "no-store" }).catch(() => {
+  const headers = headersWithKey(init.headers);
+  const response = await fetch(inSelectedAccount(url), { ...init, headers, signal, cache: "no-store" }).catch(() => {
     init.signal?.throwIfAborted();
     connection.offline = true;
     throw new NetworkError();

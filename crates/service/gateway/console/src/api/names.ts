@@ -3,6 +3,8 @@
 import { redraw } from "../core/dom";
 import { postJson } from "./http";
 
+export const OPERATOR_DID = "did:local:operator";
+
 interface AccountName {
   did?: string;
   handle?: string;

@@ -2,9 +2,11 @@
 
 import { GATEWAY } from "./gateway";
 import { getJson, postJson, withQuery } from "./http";
+import { sessionKey } from "./session-key";
 
 /** The API refuses requests that another site starts. A link with `?return=` must not start them for it. */
 const API_PATH = /^\/(xrpc|k8s|v2|keys)(\/|$)/;
+const VISITOR_PATH = "/access/authorize";
 
 export interface SignInDescription {
   issuers: { name: string; label: string }[];
@@ -24,6 +26,13 @@ export async function startSignIn(account: { handle: string } | { issuer: string
   location.assign(url);
 }
 
+/** Spends the operator's link, and loads the console with the new session. */
+export async function signInByLink(link: string): Promise<void> {
+  const { url } = await postJson<{ url: string }>("/oauth/login", { link });
+  history.replaceState(null, "", url);
+  location.reload();
+}
+
 /** Returns the URL of the parameter `return`, unless that is missing or is not a page of this origin. */
 export function returnUrl(): string | undefined {
   const path = new URLSearchParams(location.search).get("return");
@@ -40,8 +49,16 @@ export function returnUrl(): string | undefined {
  * Leaves the console for the path in `?return=`, and then never resolves. The callback cannot redirect there itself,
  * because a browser withholds the session cookie from every redirect of a navigation that another site has started.
  */
-export function followReturnPath(): Promise<void> {
+export async function followReturnPath(): Promise<void> {
   const url = returnUrl();
-  if (url === undefined) return Promise.resolve();
-  return new Promise(() => location.replace(url));
+  if (url === undefined) return;
+  // A navigation cannot present the session key, so the gateway returns a URL that needs none.
+  const needsKey = sessionKey() !== undefined && isVisit(url);
+  const destination = needsKey ? (await getJson<{ url: string }>(url)).url : url;
+  return new Promise(() => location.replace(destination));
+}
+
+/** Whether a URL of the gateway continues to a private site. */
+export function isVisit(url: string): boolean {
+  return new URL(url).pathname === VISITOR_PATH;
 }

@@ -2,6 +2,7 @@
 // connections per host.
 
 import { inSelectedAccount } from "./selection";
+import { connectSocket } from "./session-key";
 
 /** The gateway allows an account 32 open reads. The rest stay available for ordinary requests. */
 const MAX_STREAMS = 24;
@@ -28,7 +29,7 @@ export async function streamLines(path: string, signal: AbortSignal, receive: (l
 
 function readSocket(path: string, signal: AbortSignal, receive: (lines: string[]) => void): Promise<void> {
   if (signal.aborted) return Promise.resolve();
-  const socket = new WebSocket(location.origin.replace(/^http/, "ws") + inSelectedAccount(path));
+  const socket = connectSocket(inSelectedAccount(path));
   const decoder = new TextDecoder();
   let partial = "";
   socket.binaryType = "arraybuffer";

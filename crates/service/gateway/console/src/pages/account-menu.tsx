@@ -3,7 +3,7 @@
 import type { AccountState } from "../api/account";
 import { type Session, gateway } from "../api/gateway";
 import { members } from "../api/members";
-import { accountName } from "../api/names";
+import { OPERATOR_DID, accountName } from "../api/names";
 import { describeRoles } from "../api/roles";
 import { selectOwner, selectedOwner } from "../api/selection";
 import { Fragment, h } from "../core/dom";
@@ -92,7 +92,7 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
         <div class="stack tight">
           <div>
             <h2>{session.handle ?? session.name}</h2>
-            <code class="muted">{session.did}</code>
+            {session.did !== OPERATOR_DID && <code class="muted">{session.did}</code>}
           </div>
           <ThemePicker />
         </div>

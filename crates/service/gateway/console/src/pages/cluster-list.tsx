@@ -56,7 +56,10 @@ export function createHomePage(lifetime: AbortSignal, account: Account): View {
 
 function Usage({ state }: { state: AccountState }) {
   function usage(label: string, resource: keyof Resources, format: (amount: number) => string) {
-    const [used, limit] = [state.usage[resource], state.limits[resource]];
+    const used = state.usage[resource];
+    const limit = state.limits[resource];
+    if (used === undefined) return undefined;
+    if (limit === undefined) return <Stat label={label} value={format(used)} />;
     const fraction = used >= limit ? 1 : used / limit;
     return (
       <Stat label={label} value={format(used)} unit={`of ${format(limit)}`}>

@@ -1,12 +1,16 @@
-// The sign-in page, which starts the OAuth flow at an issuer or at the user's PDS.
+// The sign-in page, which starts the OAuth flow at an issuer or at the user's PDS, or spends the operator's link.
 
 import { type GatewayDescription, gateway } from "../api/gateway";
-import { type SignInDescription, describeSignIn, returnUrl, startSignIn } from "../api/sign-in";
+import { type SignInDescription, describeSignIn, isVisit, returnUrl, signInByLink, startSignIn } from "../api/sign-in";
+import { ResponseError } from "../api/http";
 import { Action } from "../core/action";
 import { Fragment, type View, h, redraw } from "../core/dom";
 import { currentRoute, setTitle } from "../core/router";
 import { Button, Field, Form, bind, focusOnCreate } from "../ui/controls";
 import { Brand, ErrorNotice, Notice } from "../ui/display";
+import { Snippet } from "../ui/export";
+
+const CONSOLE_COMMAND = "socialweb-computer console";
 
 const CALLBACK_ERRORS = new Map([
   ["SignInDeclined", "The sign-in was cancelled."],
@@ -34,18 +38,78 @@ export function takeCallbackError(): Error | undefined {
 function describePurpose(): string {
   if (location.pathname === "/device") return "confirm a command-line login";
   if (currentRoute().segments[0] === "invitations") return "accept your invitation";
-  return returnUrl() ? "open the page that you asked for" : "manage your clusters";
+  const url = returnUrl();
+  if (url === undefined) return "manage your clusters";
+  return isVisit(url) ? "open the private site" : "open the page that you asked for";
 }
 
-export function createSignInPage(options: { notice?: string; error?: Error; handle?: string }): View {
+interface Options {
+  notice?: string;
+  error?: Error;
+  handle?: string;
+  linkSecret?: string;
+}
+
+export function createSignInPage(options: Options): View {
+  setTitle("Sign in");
+  const form = options.linkSecret ? createLinkForm(options.linkSecret) : createAccountForm(options);
+  return () => (
+    <main class="sign-in" tabindex="-1">
+      <section>
+        <Brand />
+        {form()}
+      </section>
+      <Introduction />
+    </main>
+  );
+}
+
+/** Waits for a click, because a program that previews the link may run this script. */
+function createLinkForm(secret: string): View {
+  const action = new Action();
+  return () => {
+    const hasEnded = action.error instanceof ResponseError && action.error.code === "LoginNotFound";
+    return (
+      <Form onSubmit={() => action.run(() => signInByLink(secret))}>
+        <header>
+          <h1>{hasEnded ? "This link was used or has expired" : "Sign in"}</h1>
+          {!hasEnded && <p class="muted">This link works once, and gives this browser full access to the server.</p>}
+        </header>
+        {hasEnded ? (
+          <ConsoleCommand />
+        ) : (
+          <>
+            <ErrorNotice error={action.error} />
+            <Button type="submit" variant="primary" busy={action.busy} afterRender={focusOnCreate}>
+              Sign in as operator
+            </Button>
+          </>
+        )}
+      </Form>
+    );
+  };
+}
+
+function ConsoleCommand() {
+  const hasDestination = location.pathname === "/device" || returnUrl() !== undefined;
+  return (
+    <div class="stack tight" role="status">
+      <p>
+        Run this command on the server, and open the link that it prints.{hasDestination && " Then reload this page."}
+      </p>
+      <Snippet label="the command" text={CONSOLE_COMMAND} />
+    </div>
+  );
+}
+
+function createAccountForm(options: Options): View {
   const form = { handle: options.handle ?? new URLSearchParams(location.search).get("handle") ?? "" };
   const action = new Action();
   action.error = options.error;
   /** The issuer whose sign-in is starting. */
   let chosenIssuer: string | undefined;
-  setTitle("Sign in");
   let description: GatewayDescription = {};
-  let methods: SignInDescription = { issuers: [], atproto: true };
+  let methods: SignInDescription | undefined;
 
   async function load() {
     const code = options.error instanceof CallbackError ? options.error.code : undefined;
@@ -55,7 +119,10 @@ export function createSignInPage(options: { notice?: string; error?: Error; hand
     redraw();
   }
   // Signing in reports an unreachable server.
-  load().catch(() => undefined);
+  load().catch(() => {
+    methods = { issuers: [], atproto: true };
+    redraw();
+  });
 
   function signIn(issuer?: string) {
     if (!action.busy) chosenIssuer = issuer;
@@ -63,55 +130,59 @@ export function createSignInPage(options: { notice?: string; error?: Error; hand
   }
 
   return () => {
-    const { issuers } = methods;
-    const offersAtproto = methods.atproto || issuers.length === 0;
+    if (!methods) return null;
+    const { issuers, atproto } = methods;
+    const admitsOthers = atproto || issuers.length > 0;
     return (
-      <main class="sign-in" tabindex="-1">
-        <section>
-          <Brand />
-          <Form onSubmit={() => signIn()}>
-            <header>
-              <h1>Sign in</h1>
-              <p class="muted">
-                Use your {issuers.length === 0 ? "atproto account" : "account"} to {describePurpose()}.
-              </p>
-            </header>
-            {options.notice && <Notice tone="neutral">{options.notice}</Notice>}
-            {issuers.map(({ name, label }) => (
-              <Button key={name} busy={action.busy && chosenIssuer === name} onclick={() => signIn(name)}>
-                Continue with {label}
-              </Button>
-            ))}
-            {offersAtproto && (
-              <div key="handle">
-                <Field
-                  id="handle"
-                  label="Handle"
-                  placeholder="name.bsky.social"
-                  autocomplete="username"
-                  inputmode="url"
-                  required
-                  afterRender={focusOnCreate}
-                  {...bind(form, "handle")}
-                />
-              </div>
-            )}
-            <ErrorNotice error={action.error} />
-            {offersAtproto && (
-              <>
-                <Button type="submit" variant="primary" busy={action.busy && chosenIssuer === undefined}>
-                  Continue
-                </Button>
-                <p class="hint">
-                  Next, you approve the sign-in on your account's server. This site never sees your password.
-                </p>
-              </>
-            )}
-            <OperatorLinks description={description} />
-          </Form>
-        </section>
-        <Introduction />
-      </main>
+      <Form onSubmit={() => signIn()}>
+        <header>
+          <h1>Sign in</h1>
+          {admitsOthers && (
+            <p class="muted">
+              Use your {issuers.length === 0 ? "atproto account" : "account"} to {describePurpose()}.
+            </p>
+          )}
+        </header>
+        {options.notice && <Notice tone="neutral">{options.notice}</Notice>}
+        {issuers.map(({ name, label }) => (
+          <Button key={name} busy={action.busy && chosenIssuer === name} onclick={() => signIn(name)}>
+            Continue with {label}
+          </Button>
+        ))}
+        {atproto && (
+          <div key="handle">
+            <Field
+              id="handle"
+              label="Handle"
+              placeholder="name.bsky.social"
+              autocomplete="username"
+              inputmode="url"
+              required
+              afterRender={focusOnCreate}
+              {...bind(form, "handle")}
+            />
+          </div>
+        )}
+        <ErrorNotice error={action.error} />
+        {atproto && (
+          <>
+            <Button type="submit" variant="primary" busy={action.busy && chosenIssuer === undefined}>
+              Continue
+            </Button>
+            <p class="hint">
+              Next, you approve the sign-in on your account's server. This site never sees your password.
+            </p>
+          </>
+        )}
+        {admitsOthers ? (
+          <p class="hint">
+            The operator signs in with <code>{CONSOLE_COMMAND}</code>.
+          </p>
+        ) : (
+          <ConsoleCommand />
+        )}
+        <OperatorLinks description={description} />
+      </Form>
     );
   };
 }

@@ -1,5 +1,6 @@
 // The Access tab: the cluster's visitors, connection instructions and its kubeconfigs.
 
+import { loginCommand } from "../api/account";
 import { type Kubeconfig, gateway } from "../api/gateway";
 import { Fragment, type View, h } from "../core/dom";
 import { formatDate } from "../core/format";
@@ -65,7 +66,6 @@ function create(context: TabContext): View {
   const visitorCards = createVisitorCards(context);
   const list = new Poller(lifetime, (signal) => gateway.listKubeconfigs(name, signal));
   downloads.addEventListener("download", () => void list.refresh(), { signal: lifetime });
-  const identifier = account.value?.handle ?? account.value?.did ?? "HANDLE";
 
   const confirmRevoke = ({ serial }: Kubeconfig) =>
     openDialog({
@@ -96,7 +96,7 @@ function create(context: TabContext): View {
           <p class="hint">
             Or <a href="/download">download the client</a>, and manage your clusters from the command line
           </p>
-          <Snippet label="the login command" text={`socialweb login ${identifier} --gateway ${location.origin}`} />
+          {account.value && <Snippet label="the login command" text={loginCommand(account.value)} />}
           <p class="hint">API server</p>
           <Snippet label="the API server URL" text={cluster().status?.url ?? ""} />
         </div>

@@ -4,6 +4,7 @@
 // session. It stays open in both cases, and the session ends with it.
 
 import { withQuery } from "../api/http";
+import { connectSocket } from "../api/session-key";
 import { VM_METHODS } from "../api/vms";
 import type { Message } from "./protocol";
 
@@ -77,9 +78,7 @@ export async function connect(options: Options): Promise<Connection> {
 }
 
 function openSocket({ name, session, receive }: Options) {
-  const socket = new WebSocket(
-    location.origin.replace(/^http/, "ws") + withQuery(`${VM_METHODS}openTerminal`, { name }),
-  );
+  const socket = connectSocket(withQuery(`${VM_METHODS}openTerminal`, { name }));
   let pending: { resolve: (reply: Reply) => void; reject: (reason: unknown) => void } | undefined;
   socket.binaryType = "arraybuffer";
   socket.onmessage = ({ data }) => {

@@ -3,6 +3,7 @@
 import { GATEWAY } from "../api/gateway";
 import { withQuery } from "../api/http";
 import { inSelectedAccount } from "../api/selection";
+import { connectSocket } from "../api/session-key";
 import { type View, h } from "../core/dom";
 import type { Pod } from "../kubernetes/types";
 import { Select } from "../ui/controls";
@@ -36,7 +37,7 @@ export function createPodTerminal(lifetime: AbortSignal, cluster: string, { meta
 
 async function openShell(path: string, { session, progress, output }: ShellEvents): Promise<RemoteShell> {
   progress("Connecting…");
-  const socket = new WebSocket(location.origin.replace(/^http/, "ws") + inSelectedAccount(path));
+  const socket = connectSocket(inSelectedAccount(path));
   let pendingBytes = 0;
 
   function receive(channel: number | undefined, content: Uint8Array) {

@@ -1,0 +1,29 @@
+//! The one-time link that signs the operator account in to the console.
+//!
+//! Its secret is in the URL's fragment, which a browser sends to no server. The console posts it after a click, so a
+//! preview of the link does not spend it.
+
+use crate::service::Gateway;
+use crate::{Error, ErrorKind, Result, sign_in};
+use atproto::{Did, Secret, Url};
+use axum::Json;
+use axum::response::{IntoResponse, Response};
+use http::header;
+use http::request::Parts;
+use serde_json::json;
+
+/// Exchanges a link's secret for a session. Returns the response of `POST /oauth/login`.
+pub(crate) async fn redeem(gateway: &Gateway, parts: &Parts, secret: &Secret, return_url: &Url) -> Result<Response> {
+    gateway.console_links.remove(secret.expose()).await?.ok_or_else(|| {
+        ErrorKind::LoginNotFound
+            .with("the link was used or has expired; run `socialweb-computer console` on the server for a new one")
+    })?;
+    let did = Did::operator();
+    let account = gateway.control_plane.account(&did).await?;
+    let account = account.ok_or_else(|| Error::internal("the operator account is missing"))?;
+    let lifetime = gateway.options.limits.browser_session_lifetime;
+    let token = sign_in::create_session(gateway, &account, lifetime).await?;
+    crate::audit::set_account(parts, &did);
+    let (set_cookie, url) = sign_in::hand_over(gateway, &token, lifetime, return_url);
+    Ok(([(header::SET_COOKIE, set_cookie)], Json(json!({"url": url}))).into_response())
+}
