@@ -5,7 +5,6 @@
 mod binds;
 mod builds;
 mod files;
-mod interpolation;
 mod keys;
 mod model;
 mod mounts;

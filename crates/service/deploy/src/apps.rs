@@ -2,8 +2,8 @@
 
 use crate::hosts::Address;
 use crate::objects::{
-    Kind, NAME_LABEL, PROJECT_LABEL, annotation, deployed_at, find_container, has_url, is_managed, main_port,
-    managed_selector, persistent_mounts, template_deployed_at,
+    Kind, NAME_LABEL, PROJECT_LABEL, annotation, arguments, deployed_at, find_container, has_url, is_managed,
+    main_port, managed_selector, persistent_mounts, template_deployed_at,
 };
 use crate::releases::{Health, History, Release, pause};
 use crate::{
@@ -98,7 +98,7 @@ pub struct AppDetails {
     /// The apps that must be ready before its Pods start.
     #[serde(rename = "dependsOn", default, skip_serializing_if = "Vec::is_empty")]
     pub depends_on: Vec<String>,
-    /// The command that runs before each deployment.
+    /// The command that runs before each deployment. `…` stands for the arguments until they are revealed.
     #[serde(rename = "releaseCommand", default, skip_serializing_if = "Vec::is_empty")]
     pub release_command: Vec<String>,
 }
@@ -206,7 +206,7 @@ impl AppDetails {
             depends_on: names(annotation(&deployment["spec"]["template"], START_AFTER_ANNOTATION))
                 .map(str::to_owned)
                 .collect(),
-            release_command: command::release_command(&deployment["spec"]["template"]),
+            release_command: arguments::abbreviate(command::release_command(&deployment["spec"]["template"])),
             env: literals.into_iter().map(entry_of).collect(),
             secrets: references
                 .into_iter()
@@ -218,6 +218,22 @@ impl AppDetails {
             domains: crate::hosts::hosts_of(&ingress).map(str::to_owned).collect(),
             releases: history.records.iter().map(|record| Release::of(record, record.number == current)).collect(),
         })
+    }
+
+    /// Adds the arguments of the release command, if `client` may read the Secret that has them.
+    pub async fn reveal_arguments(&mut self, client: &Client) -> Result<(), Error> {
+        if self.release_command.is_empty() {
+            return Ok(());
+        }
+        let mut template = read_deployment(client, &self.app.name).await?["spec"]["template"].take();
+        let Some(secret) = arguments::secret_of(&template) else { return Ok(()) };
+        let values = match crate::secrets::read_values(client, &self.app.name, secret).await {
+            Err(error) if error.api().is_some_and(|error| error.code == 403) => return Ok(()),
+            result => result?.unwrap_or_default(),
+        };
+        arguments::reveal(&mut template, &values);
+        self.release_command = arguments::abbreviate(command::release_command(&template));
+        Ok(())
     }
 }
 

@@ -3,11 +3,12 @@
 
 use crate::failures::{BACKING_OFF, REGISTRY_UNAVAILABLE, describe_exit};
 use crate::objects::{
-    self, JOINING_CPU_MILLIS, JOINING_MEMORY_MIB, annotation, escape, find_container, remove, short_hash,
-    template_deployed_at,
+    self, JOINING_CPU_MILLIS, JOINING_MEMORY_MIB, Kind, annotation, arguments, escape, find_container, remove,
+    short_hash, template_deployed_at,
 };
 use crate::releases::{History, SUBMISSION_ANNOTATION, check_timeout};
 use crate::rollout::{SCALER_DELAY, awaited_apps, condition, log_path};
+use crate::secrets::Values;
 use crate::{Error, NAMESPACE, container_failure, elements, list_path, scaling_failure, text};
 use api::Cluster;
 use controller_runtime::{
@@ -104,12 +105,37 @@ impl Command {
         // The controller adds volumes only to releases.
         objects::set_annotation(&mut template, REQUIRE_ANNOTATION, "");
         let seconds = self.timeout_seconds.unwrap_or(DEFAULT_TIMEOUT_SECONDS);
-        let mut job = build_job(&deployment, template, &id, &self.command, seconds.into());
+        let (command, values) = arguments::hide_run(&mut template, &self.command, &id)?;
+        let mut job = build_job(&deployment, template, &id, &command, seconds.into());
         objects::set_annotation(&mut job, NOT_COPIED_ANNOTATION, "true");
         job["spec"]["ttlSecondsAfterFinished"] = KEPT_SECONDS.into();
-        jobs(client).create(NAMESPACE, &job).await?;
+        create_with_arguments(client, &job, &values).await?;
         Ok(Status { id, message: "waits for its Pod".to_owned(), ..Status::default() })
     }
+}
+
+/// Creates a Job, and the Secret with its arguments. That must exist before the Pod does, so it belongs to the Job's owner
+/// until the Job has a UID.
+async fn create_with_arguments(client: &Client, job: &Value, values: &Values) -> Result<(), ClientError> {
+    if values.is_empty() {
+        return jobs(client).create(NAMESPACE, job).await.map(drop);
+    }
+    let id = text(&job["metadata"]["name"]);
+    let secrets = client.dynamic(Kind::Secret.api_kind());
+    let metadata = json!({"name": id, "ownerReferences": job["metadata"]["ownerReferences"]});
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": values});
+    secrets.create(NAMESPACE, &secret).await?;
+    let created = match jobs(client).create(NAMESPACE, job).await {
+        Ok(created) => created,
+        Err(error) => {
+            let _ = secrets.delete(NAMESPACE, id, &DeleteOptions::default()).await;
+            return Err(error);
+        }
+    };
+    let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": id, "uid": created["metadata"]["uid"]});
+    // The command runs already, and the Secret is otherwise deleted with the app.
+    let _ = secrets.patch(NAMESPACE, id, &Patch::Merge(json!({"metadata": {"ownerReferences": [owner]}}))).await;
+    Ok(())
 }
 
 impl Status {

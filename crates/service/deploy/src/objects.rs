@@ -2,10 +2,9 @@
 //!
 //! An existing object is edited rather than generated again, so that changes from kubectl or the console are kept.
 
-mod arguments;
+pub(crate) mod arguments;
 mod image_volumes;
 mod network;
-mod passwords;
 mod project;
 mod volumes;
 
@@ -110,9 +109,9 @@ pub(crate) fn build(
     if settings.service.is_none() && !settings.is_literal {
         image_volumes::add_declared(&mut remaining, &deployment["spec"]["template"])?;
     }
-    if let Some(secret) = current.get(&(Kind::Secret, secret_name(settings))) {
-        add_stored_values(&mut remaining, secret, deployment.is_null());
-    }
+    let secret = current.get(&(Kind::Secret, secret_name(settings))).unwrap_or(&Value::Null);
+    add_stored_values(&mut remaining, secret, deployment.is_null());
+    let hides_arguments = !settings.is_literal || arguments::secret_of(&deployment["spec"]["template"]).is_some();
     let settings = &remaining;
     let mut desired = Objects::new();
     let mut template = Value::Null;
@@ -139,6 +138,7 @@ pub(crate) fn build(
             Kind::Secret => edit_secret(&mut object, settings),
             Kind::PersistentVolumeClaim => edit_claim(&mut object, name, settings)?,
             Kind::Deployment => {
+                arguments::reveal(&mut object["spec"]["template"], &secrets::values_of(secret));
                 edit_deployment(&mut object, settings, now)?;
                 template = object["spec"]["template"].clone();
             }
@@ -147,7 +147,7 @@ pub(crate) fn build(
         }
         desired.insert(key, object);
     }
-    if !settings.is_literal {
+    if hides_arguments {
         hide_arguments(settings, current, &mut desired)?;
     }
     if let Some(access) = settings.url_access {
@@ -200,7 +200,7 @@ pub(crate) fn to_manifest(mut object: Value, settings: &Settings) -> Value {
         remove(&mut object["metadata"], field);
     }
     if let Some(data) = object.get_mut("data").and_then(Value::as_object_mut) {
-        data.retain(|key, _| settings.secrets.contains_key(key));
+        data.retain(|key, _| settings.secrets.contains_key(key) || arguments::is_given(key, settings));
         // kubectl's record of the last apply contains the values too.
         remove(&mut object["metadata"], "annotations");
     }

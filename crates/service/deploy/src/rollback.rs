@@ -82,6 +82,9 @@ impl Rollback {
             if let Some(recorded) = &recorded
                 && !files.is_empty()
             {
+                if history.last_working().is_none() {
+                    secrets.update_shared(client, &files, recorded).await?;
+                }
                 values = Some(secrets::with_entries(current_values, &files, recorded));
                 submission.changed_secrets = files;
             }

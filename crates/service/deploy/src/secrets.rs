@@ -4,7 +4,7 @@
 //! of the release that works. Users edit it, and other workloads read it. A run changes it only once its release has
 //! worked, or if no release has.
 
-use crate::objects::{Kind, app_labels, is_managed};
+use crate::objects::{ARGUMENT_KEY_PREFIX, Kind, app_labels, is_managed};
 use crate::releases::Record;
 use crate::{NAMESPACE, elements, text};
 use controller_runtime::{Client, ClientError, DeleteOptions};
@@ -42,8 +42,15 @@ impl Secrets {
         Ok(secrets)
     }
 
+    /// The arguments of commands are those of the release, because a user who replaces the shared Secret omits them.
     pub(crate) fn shared_values(&self) -> Option<Values> {
-        self.shared.as_ref().map(values_of)
+        let mut values = values_of(self.shared.as_ref()?);
+        if let Some(release) = self.release_values() {
+            values.retain(|key, _| !key.starts_with(ARGUMENT_KEY_PREFIX));
+            let arguments = release.iter().filter(|(key, _)| key.starts_with(ARGUMENT_KEY_PREFIX));
+            values.extend(arguments.map(|(key, value)| (key.clone(), value.clone())));
+        }
+        Some(values)
     }
 
     pub(crate) fn release_values(&self) -> Option<&Values> {

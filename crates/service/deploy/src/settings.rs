@@ -107,7 +107,7 @@ pub struct Settings {
     /// Whether it gets the cluster's subdomain although it has another name.
     #[serde(skip)]
     pub(crate) is_front: bool,
-    /// Whether the run adds no volume of the image, and moves no word into the Secret.
+    /// Whether the run adds no volume of the image, and leaves arguments in a Pod template that has them.
     #[serde(skip)]
     pub(crate) is_literal: bool,
     /// The complete description of that project's service.

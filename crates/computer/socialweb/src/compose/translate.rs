@@ -3,7 +3,7 @@
 use super::binds::Binds;
 use super::files::Files;
 use super::model::{self, Document, strings};
-use super::{Findings, Translation, builds, interpolation, keys, mounts, ports, references};
+use super::{Findings, Translation, builds, keys, mounts, ports, references};
 use crate::arguments::units;
 use anyhow::{Context, Result, anyhow};
 use apimachinery::validation::dns1123_label;
@@ -137,7 +137,6 @@ fn translate_service(input: &Input, name: &str, source: &model::Service, finding
     };
     set_commands(source, &mut service, findings);
     let written = &input.written["services"][name];
-    service.secret_words = interpolation::secret_words(&service, written);
     set_privileges(source, &mut service, findings);
     set_network(source, &mut service, findings);
     references::record(input, written, &mut service);

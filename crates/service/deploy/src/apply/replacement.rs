@@ -102,7 +102,9 @@ pub(crate) async fn check(client: &Client, update: &Update<'_>, is_preview: bool
         )));
     }
     // Without a lineage, nothing shows that these secrets are meant for this image.
-    let has_unclaimed_secrets = is_new && update.remains.lineage.is_none() && is_managed(update.before(Kind::Secret));
+    let secret = update.before(Kind::Secret);
+    let has_variables = crate::secrets::values_of(secret).keys().any(|key| !key.starts_with('.'));
+    let has_unclaimed_secrets = is_new && update.remains.lineage.is_none() && is_managed(secret) && has_variables;
     if has_unclaimed_secrets && settings.is_name_inferred && !is_preview && settings.service.is_none() {
         return Err(Error::Conflict(format!(
             "an earlier app {name} has left its secrets. If this is a different app, pass --name with a new name. To give \

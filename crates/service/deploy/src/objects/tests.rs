@@ -1,6 +1,8 @@
 use super::*;
 use crate::hosts::tests::cluster;
 
+const ARGUMENT_KEY: &str = ".config-_SOCIALWEB_ARGUMENT_COMMAND_1";
+
 fn settings(mut fields: Value) -> Settings {
     fields["name"] = "shop".into();
     fields.as_object_mut().unwrap().entry("image").or_insert("shop:1".into());
@@ -36,9 +38,9 @@ fn the_first_run_creates_connected_objects() {
     let objects = first_run();
     let (claim, container) = (of_kind(&objects, Kind::PersistentVolumeClaim), &pod(&objects)["containers"][0]);
     assert!(objects.len() == 5 && objects.values().all(is_managed));
-    assert_eq!(field_of_each(&container["env"], "name"), ["PORT", "A", "B"]);
-    assert_eq!(container["command"], json!(["echo", "$$(A) $$B"]));
-    assert_eq!(of_kind(&objects, Kind::Secret)["data"], json!({"B": "Mg=="}));
+    assert_eq!(field_of_each(&container["env"], "name"), ["PORT", "A", "B", "SOCIALWEB_ARGUMENT_COMMAND_1"]);
+    assert_eq!(container["command"], json!(["echo", "$(SOCIALWEB_ARGUMENT_COMMAND_1)"]));
+    assert_eq!(of_kind(&objects, Kind::Secret)["data"], json!({"B": "Mg==", ARGUMENT_KEY: BASE64.encode(b"$(A) $B")}));
     assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "64Mi");
     assert_eq!(pod(&objects)["volumes"][0]["persistentVolumeClaim"]["claimName"], claim["metadata"]["name"]);
     assert_eq!(
@@ -124,8 +126,12 @@ fn an_object_of_another_origin_is_not_changed() {
 fn a_manifest_has_no_stored_secret_value() {
     let fields = json!({"secrets": {"C": "3"}});
     let secret = of_kind(&run(fields.clone(), &first_run()).unwrap(), Kind::Secret).clone();
-    assert_eq!(secret["data"], json!({"B": "Mg==", "C": "Mw=="}));
+    assert!(secret["data"]["B"] == "Mg==" && secret["data"][ARGUMENT_KEY].is_string());
     assert_eq!(to_manifest(secret, &settings(fields))["data"], json!({"C": "Mw=="}));
+
+    let fields = json!({"command": ["echo", "3"]});
+    let secret = of_kind(&run(fields.clone(), &first_run()).unwrap(), Kind::Secret).clone();
+    assert_eq!(to_manifest(secret, &settings(fields))["data"], json!({ARGUMENT_KEY: "Mw=="}));
 }
 
 fn mounted_paths(objects: &Objects) -> Vec<&str> {
@@ -180,19 +186,32 @@ fn a_claim_grows_until_its_size_is_stated_and_never_shrinks() {
 }
 
 #[test]
-fn a_word_with_the_value_of_a_secret_stays_in_the_secret_while_a_command_has_it() {
+fn an_argument_stays_in_the_secret_while_a_command_has_it() {
     let fields = json!({
-        "port": 80, "secrets": {"PASSWORD": "hunter2"}, "command": ["serve", "--key=hunter2$$"],
+        "port": 80, "secrets": {"PASSWORD": "other"}, "command": ["serve", "--key=hunter2$$"],
         "healthCheck": {"command": ["/bin/sh", "-c", "ping hunter2"]}, "releaseCommand": ["migrate", "hunter2"],
     });
     let first = run(fields, &Objects::new()).unwrap();
     assert!(!of_kind(&first, Kind::Deployment).to_string().contains("hunter2"));
     assert_eq!(pod(&first)["containers"][0]["command"], json!(["serve", "$(SOCIALWEB_ARGUMENT_COMMAND_1)"]));
-    let stored = &of_kind(&first, Kind::Secret)["data"][".config-_SOCIALWEB_ARGUMENT_COMMAND_1"];
+    let stored = &of_kind(&first, Kind::Secret)["data"][ARGUMENT_KEY];
     assert_eq!(*stored, BASE64.encode(b"--key=hunter2$$"));
     assert_eq!(run(json!({}), &first).unwrap(), first);
 
     let reset = run(json!({"command": [], "healthCheck": {}, "releaseCommand": []}), &first).unwrap();
     assert_eq!(field_of_each(&pod(&reset)["containers"][0]["env"], "name"), ["PORT", "PASSWORD"]);
     assert_eq!(secrets::values_of(of_kind(&reset, Kind::Secret)).len(), 1);
+}
+
+#[test]
+fn a_literal_run_leaves_the_arguments_where_they_are() {
+    let given = settings(json!({"hasUrl": false, "command": ["redis-server", "--requirepass", "horse"]}));
+    let literal = Settings { is_literal: true, ..given.clone() };
+    let apply = |settings, current: &Objects| build(settings, &cluster(), current, Timestamp::UNIX_EPOCH).unwrap();
+    let earlier = apply(&literal, &Objects::new());
+    assert_eq!(pod(&earlier)["containers"][0]["command"][2], "horse");
+    assert_eq!(pod(&apply(&literal, &earlier)), pod(&earlier));
+    let hidden = apply(&given, &earlier);
+    assert!(!pod(&hidden).to_string().contains("horse"));
+    assert_eq!(pod(&apply(&literal, &hidden)), pod(&hidden));
 }

@@ -69,9 +69,6 @@ pub struct Service {
     pub entrypoint: Vec<String>,
     /// Replaces the image's arguments.
     pub arguments: Vec<String>,
-    /// The words of its commands and its health check that are stored as secrets.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub secret_words: BTreeSet<String>,
     /// Replaces the image's working directory.
     pub working_directory: Option<String>,
     /// `USER[:GROUP]`, with names or numbers.

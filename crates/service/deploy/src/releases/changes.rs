@@ -38,7 +38,7 @@ pub(super) fn between(before: &Value, after: &Value) -> Vec<String> {
 /// Names a key of an app's Secret. That of a file has the form `.KIND-NAME-HASH`.
 pub(super) fn describe_key(key: &str) -> String {
     if key.starts_with(ARGUMENT_KEY_PREFIX) {
-        return "command".to_owned();
+        return crate::objects::arguments::describe_key(key).to_owned();
     }
     let file = key.strip_prefix('.').and_then(|key| key.split_once('-')?.1.rsplit_once('-'));
     file.map_or_else(|| format!("secret {key}"), |(name, _)| format!("file {name}"))

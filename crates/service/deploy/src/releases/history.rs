@@ -301,7 +301,9 @@ fn describe(deployment: &Value, template: Value, number: u64, earlier: &[Record]
     {
         let action = if submission.origin == Origin::Return { "return" } else { "rollback" };
         changed.extend(submission.source.map(|source| format!("{action} to release {source}")));
-        changed.extend(submission.changed_secrets.iter().map(|key| changes::describe_key(key)));
+        // The first release has no earlier command to differ from.
+        let is_change = |key: &&String| !earlier.is_empty() || !key.starts_with(objects::ARGUMENT_KEY_PREFIX);
+        changed.extend(submission.changed_secrets.iter().filter(is_change).map(|key| changes::describe_key(key)));
         changed.extend(submission.replicas.map(|_| "replicas".to_owned()));
         let source = earlier.iter().find(|record| Some(record.number) == submission.source);
         description.source = source.map(Record::original_number).or(submission.source);

@@ -58,7 +58,13 @@ async fn apps_of(caller: &Caller, cluster: &Cluster) -> Result<Vec<App>> {
 pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
     let Target { cluster, name } = input.parse()?;
     let cluster = caller.ready_cluster(&cluster).await?;
-    Ok(json!(AppDetails::read(&caller.client_of(&cluster), &cluster, &name).await?))
+    let client = caller.client_of(&cluster);
+    let mut details = AppDetails::read(&client, &cluster, &name).await?;
+    // The client of a token has the owner's rights, although the token reads no secret.
+    if caller.permissions().is_none() {
+        details.reveal_arguments(&client).await?;
+    }
+    Ok(json!(details))
 }
 
 /// `getAppLogs`.

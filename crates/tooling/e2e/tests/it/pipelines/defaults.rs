@@ -161,6 +161,56 @@ fn a_further_app_has_a_private_url_on_the_local_server() -> Result<()> {
 }
 
 #[test]
+fn only_those_who_may_read_secrets_see_the_arguments_of_a_command() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let Fixture { cli, gateway, .. } = &fixture;
+    let input = json!({
+        "image": IMAGE, "name": "db", "hasUrl": false,
+        "command": ["sh", "-c", "echo started with horse > /horse; sleep infinity"],
+        "healthCheck": {"command": ["cat", "/horse"]}, "releaseCommand": ["echo", "user:horse"],
+    });
+    let owner = gateway.sign_in("first.test")?;
+    let wait_for_release = |number: u64| {
+        until("the release", WAIT_TIMEOUT, || {
+            let release = cli.json("app get db")?["releases"][0].take();
+            Ok(release["revision"] == number && release["outcome"] == "Worked")
+        })
+    };
+    cli.output("cluster create db")?;
+    gateway.call(&owner, "deployImage", &input)?;
+    wait_for_release(1)?;
+    assert_eq!(cli.output("app run db -- echo a horse")?, "a horse\n");
+    let kubectl = cli.kubectl("kubeconfig", "db")?;
+    let kinds = "deployments,replicasets,controllerrevisions,jobs,pods,events";
+    let objects = kubectl.output(&["get", kinds, "--output=json"])?;
+    ensure!(!objects.contains("horse"), "{objects}");
+
+    let viewer = super::removal::member_session(&fixture, "second.test")?;
+    cli.output("member add second.test --role view")?;
+    let token = gateway.call(&owner, "createToken", &json!({"name": "ci", "clusters": ["db"]}))?;
+    let token = e2e::gateway::Credential::Bearer(string(&token["token"])?);
+    let hidden = json!(["echo", "…"]);
+    for (caller, expected) in [(&owner, &input["releaseCommand"]), (&viewer, &hidden), (&token, &hidden)] {
+        let app = gateway.call(caller, "getApp", &json!({"cluster": "db", "name": "db"}))?;
+        assert_eq!(app["releaseCommand"], *expected);
+    }
+
+    // A user who replaces the app's Secret does not remove its arguments.
+    kubectl.run_ok(&["delete", "secret/db-env"])?;
+    kubectl.run_ok(&["create", "secret", "generic", "db-env", "--from-literal=OTHER=1"])?;
+    cli.output(&format!("deploy {IMAGE} --name db --env A=1"))?;
+    wait_for_release(2)?;
+    assert_eq!(cli.output("app exec db -- cat /horse")?, "started with horse\n");
+
+    kubectl.run_ok(&["delete", "jobs", "--all"])?;
+    until("the end of the command's Secret", WAIT_TIMEOUT, || {
+        Ok(kubectl.names(&["secrets"])?.iter().all(|name| !name.contains("-run-")))
+    })?;
+    cli.output("cluster delete db")?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
 fn a_password_in_the_commands_of_a_project_is_only_in_secrets() -> Result<()> {
     let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
     let cli = &fixture.cli;
@@ -186,7 +236,7 @@ fn a_password_in_the_commands_of_a_project_is_only_in_secrets() -> Result<()> {
 
     let kinds = "deployments,replicasets,controllerrevisions,jobs,pods,events";
     let objects = cli.kubectl("kubeconfig", "shop")?.output(&["get", kinds, "--output=json"])?;
-    ensure!(!objects.contains("horse") && !cli.output("app get cache --cluster shop")?.contains("horse"), "{objects}");
+    ensure!(!objects.contains("horse"), "{objects}");
 
     // A run without the profile has not been told to remove its service.
     file["services"]["other"]["profiles"] = json!(["tools"]);
