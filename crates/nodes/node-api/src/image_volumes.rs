@@ -10,6 +10,8 @@ pub const REQUIRE_ANNOTATION: &str = "socialweb.computer/require-image-volumes";
 pub const MISSING_REASON: &str = "ImageVolumesMissing";
 
 const MESSAGE_PREFIX: &str = "the image keeps data in directories without a volume: ";
+const MESSAGE_SEPARATOR: &str = "; all of its volumes are ";
+const MAX_DECLARED: usize = 32;
 /// Further paths are reported once these have their mounts.
 const MAX_REPORTED: usize = 16;
 const MAX_PATH_BYTES: usize = 1024;
@@ -55,15 +57,38 @@ fn segments(path: &str) -> Vec<&str> {
     segments
 }
 
-/// Returns the message of a container with [`MISSING_REASON`].
-pub fn missing_message(paths: &[String]) -> String {
-    format!("{MESSAGE_PREFIX}{}", serde_json::json!(paths))
+/// Returns the first of the `declared` paths as absolute paths.
+pub fn normalized<'a>(declared: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+    declared.into_iter().flat_map(|path| uncovered([path], [])).take(MAX_DECLARED).collect()
 }
 
-/// Returns the paths in a [`missing_message`].
-pub fn parse_missing(message: &str) -> Vec<String> {
-    let list = message.strip_prefix(MESSAGE_PREFIX).unwrap_or_default();
-    serde_json::from_str(list).unwrap_or_default()
+/// The content of the message of a container with [`MISSING_REASON`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// The paths that need a mount.
+    pub missing: Vec<String>,
+    /// All volumes of the image, which tell an added one from one that has moved.
+    pub declared: Vec<String>,
+}
+
+impl Report {
+    /// Returns `None` if each of the `declared` paths is at or below a `covered` one.
+    pub fn new<'a>(declared: &[&'a str], covered: impl IntoIterator<Item = &'a str>) -> Option<Self> {
+        let missing = uncovered(declared.iter().copied(), covered);
+        (!missing.is_empty()).then(|| Self { missing, declared: normalized(declared.iter().copied()) })
+    }
+
+    /// Returns the container's message.
+    pub fn message(&self) -> String {
+        let missing = serde_json::json!(self.missing);
+        format!("{MESSAGE_PREFIX}{missing}{MESSAGE_SEPARATOR}{}", serde_json::json!(self.declared))
+    }
+
+    /// Parses a [`Self::message`].
+    pub fn parse(message: &str) -> Option<Self> {
+        let (missing, declared) = message.strip_prefix(MESSAGE_PREFIX)?.split_once(MESSAGE_SEPARATOR)?;
+        Some(Self { missing: serde_json::from_str(missing).ok()?, declared: serde_json::from_str(declared).ok()? })
+    }
 }
 
 #[cfg(test)]
@@ -80,9 +105,11 @@ mod tests {
 
     #[test]
     fn the_message_keeps_its_text() {
-        let message = r#"the image keeps data in directories without a volume: ["/a b","/c"]"#;
-        assert_eq!(parse_missing(message), ["/a b", "/c"]);
-        assert_eq!(missing_message(&parse_missing(message)), message);
-        assert!(parse_missing("[\"/a\"]").is_empty());
+        let message =
+            r#"the image keeps data in directories without a volume: ["/a b"]; all of its volumes are ["/a b","/c"]"#;
+        let report = Report::new(&["/a b/", "c"], ["/c"]).unwrap();
+        assert_eq!(report.message(), message);
+        assert_eq!(Report::parse(message), Some(report));
+        assert_eq!(Report::parse("[\"/a\"]"), None);
     }
 }

@@ -15,7 +15,7 @@ use crate::{Error, NAMESPACE, Settings, claims, name_of, private_urls, text, url
 use api::Cluster;
 use controller_runtime::{Client, ClientError};
 use jiff::Timestamp;
-use node_api::image_volumes::REQUIRE_ANNOTATION;
+use node_api::image_volumes::{REQUIRE_ANNOTATION, Report, normalized};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::sync::OnceLock;
@@ -151,6 +151,7 @@ async fn run(
                 update = repetition;
             }
         }
+        check_image_volumes(&update)?;
         let unchanged = keeps_release(&update);
         if unchanged {
             update.keep_release();
@@ -175,6 +176,21 @@ async fn run(
         Ok(deployed)
     })
     .await
+}
+
+/// Checks the mounts that the run adds for its image, and that the user has not named.
+fn check_image_volumes(update: &Update<'_>) -> Result<(), Error> {
+    let settings = update.settings;
+    let Some(working) = update.history().and_then(|history| history.last_working()) else { return Ok(()) };
+    let before = &update.before(Kind::Deployment)["spec"]["template"]["spec"];
+    let named = settings.volumes.iter().map(|volume| volume.mount_path());
+    let known: Vec<&str> = objects::persistent_mounts(before).map(|(path, _)| path).chain(named).collect();
+    let mounted = objects::persistent_mounts(&update.template()["spec"]).map(|(path, _)| path);
+    let report = Report {
+        missing: mounted.filter(|path| !known.contains(path)).map(str::to_owned).collect(),
+        declared: normalized(settings.image_defaults.iter().flat_map(|image| &image.volumes).map(String::as_str)),
+    };
+    objects::check_moved_volumes(&settings.name, &working.template, update.template(), &report)
 }
 
 /// Scripts repeat the command of a database. An app with a URL has always restarted at each run.

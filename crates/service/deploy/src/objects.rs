@@ -9,12 +9,12 @@ mod project;
 mod volumes;
 
 pub(crate) use arguments::ARGUMENT_KEY_PREFIX;
-pub(crate) use image_volumes::{mount_volumes, reported_volumes};
+pub(crate) use image_volumes::{check_moved_volumes, mount_volumes, reported_volumes};
 pub(crate) use network::{has_url, http_port, main_port, remove_ingress_port};
 pub(crate) use project::{GIVEN_VARIABLES_ANNOTATION, IMAGE_ANNOTATION, PROJECT_LABEL};
 pub(crate) use volumes::{
-    JOINING_CPU_MILLIS, JOINING_MEMORY_MIB, claim_name, has_claims, keep_volumes, persistent_mounts, short_hash,
-    volume_warnings,
+    JOINING_CPU_MILLIS, JOINING_MEMORY_MIB, claim_name, has_claims, keep_volumes, persistent_mounts, replaced_mount,
+    short_hash, volume_warnings,
 };
 
 use crate::apply::{SOURCE_ANNOTATION, repository};

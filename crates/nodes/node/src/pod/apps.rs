@@ -51,8 +51,8 @@ pub(super) fn missing_image_volumes(pod: &Pod, container: &Container, image: &Im
     }
     let mounts = container.volume_mounts.iter().flatten().map(|mount| &mount.mount_path);
     let covered = mounts.chain(&exempt).map(String::as_str);
-    let missing = image_volumes::uncovered(image.volumes.keys().map(String::as_str), covered);
-    if missing.is_empty() { None } else { Some(image_volumes::missing_message(&missing)) }
+    let declared: Vec<&str> = image.volumes.keys().map(String::as_str).collect();
+    image_volumes::Report::new(&declared, covered).map(|report| report.message())
 }
 
 fn is_first_container(pod: &Pod, name: &str) -> bool {

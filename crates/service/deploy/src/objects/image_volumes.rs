@@ -3,12 +3,13 @@
 //! A run does so for the declarations that it knows. The node reports any others before the container starts, and the
 //! controller then adds them to the release.
 
-use super::volumes::{claim_name, edit_volumes, has_claims, persistent_mounts};
+use super::volumes::{claim_name, edit_volumes, has_claims, persistent_mounts, replaced_mount};
 use super::{CONTAINER, Kind, annotation, find_container, new_object, set_annotation, update_strategy};
 use crate::{Error, Settings, Volume, elements, text};
-use node_api::image_volumes::{MISSING_REASON, REQUIRE_ANNOTATION, exempt_paths, parse_missing, uncovered};
+use node_api::image_volumes::{MISSING_REASON, REQUIRE_ANNOTATION, Report, exempt_paths, uncovered};
 use node_api::volume::SEED_VOLUMES_ANNOTATION;
 use serde_json::{Value, json};
+use std::path::Path;
 
 /// An image's declarations add no volume beyond this number in one app.
 const MAX_VOLUMES: usize = 16;
@@ -69,13 +70,42 @@ fn check_count(existing: usize, missing: &[String]) -> Result<(), Error> {
     )))
 }
 
-/// Returns the paths for which a Pod waits, and that `template` still lacks.
-pub(crate) fn reported_volumes(pod: &Value, template: &Value) -> Vec<String> {
+/// Returns the report of a Pod that waits for volumes, if `template` still lacks one of them.
+pub(crate) fn reported_volumes(pod: &Value, template: &Value) -> Option<Report> {
     let waiting = &find_container(&pod["status"]["containerStatuses"])["state"]["waiting"];
     if waiting["reason"] != MISSING_REASON {
-        return Vec::new();
+        return None;
     }
-    uncovered(parse_missing(text(&waiting["message"])).iter().map(String::as_str), mount_paths(template))
+    let mut report = Report::parse(text(&waiting["message"]))?;
+    report.missing = uncovered(report.missing.iter().map(String::as_str), mount_paths(template));
+    (!report.missing.is_empty()).then_some(report)
+}
+
+/// Refuses to add a claim for a `VOLUME` that may have moved, because the image has none in a mount of the `working` release.
+/// `template` is that of the new release.
+pub(crate) fn check_moved_volumes(app: &str, working: &Value, template: &Value, report: &Report) -> Result<(), Error> {
+    // An earlier version has given the same image no claims.
+    if annotation(working, REQUIRE_ANNOTATION).is_empty() && image_of(working) == image_of(template) {
+        return Ok(());
+    }
+    let is_accounted_for = |old_path: &str, _: &str| {
+        let is_removed = mount_paths(template).all(|path| path != old_path);
+        is_removed || report.declared.iter().any(|path| Path::new(path).starts_with(old_path))
+    };
+    for path in &report.missing {
+        if let Some((old_path, claim)) = replaced_mount(&working["spec"], path, is_accounted_for) {
+            return Err(Error::Conflict(format!(
+                "{app} would get an empty volume at {path:.256}, without the data that it has at {old_path:.256} in the \
+                 claim {claim}, for which the image has no VOLUME. To keep using that data, configure the program for its \
+                 path, and pass --unset {path:.256}. To add the empty volume, pass --volume {path:.256}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn image_of(template: &Value) -> &Value {
+    &find_container(&template["spec"]["containers"])["image"]
 }
 
 /// Mounts volumes in the template of a Deployment, and returns their claims.

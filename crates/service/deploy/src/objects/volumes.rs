@@ -144,6 +144,16 @@ pub(crate) fn persistent_mounts(pod: &Value) -> impl Iterator<Item = (&str, &str
     mounts.filter_map(move |mount| Some((text(&mount["mountPath"]), *claims.get(text(&mount["name"]))?)))
 }
 
+/// Returns the path and the claim of a mount in `pod` that a new, empty volume at `path` would replace. A database would
+/// start without its data, and the release would work. `is_kept` gets the path and the claim of each other mount.
+pub(crate) fn replaced_mount<'a>(
+    pod: &'a Value,
+    path: &str,
+    is_kept: impl Fn(&str, &str) -> bool,
+) -> Option<(&'a str, &'a str)> {
+    persistent_mounts(pod).find(|(old_path, claim)| *old_path == path || !is_kept(old_path, claim))
+}
+
 /// Compares the volumes of the settings with the mounts of the `desired` Deployment.
 pub(crate) fn volume_warnings(settings: &Settings, desired: &Objects) -> Vec<String> {
     let mut warnings = Vec::new();

@@ -2,7 +2,7 @@
 
 use super::Plan;
 use crate::apply::Update;
-use crate::objects::{GIVEN_VARIABLES_ANNOTATION, Kind, PROJECT_LABEL, annotation, persistent_mounts};
+use crate::objects::{GIVEN_VARIABLES_ANNOTATION, Kind, PROJECT_LABEL, annotation, persistent_mounts, replaced_mount};
 use crate::{Error, command, name_of, text};
 use api::Cluster;
 use serde_json::Value;
@@ -122,7 +122,7 @@ fn check_unset_variables(update: &Update<'_>, cluster: &Cluster) -> Result<(), E
     )))
 }
 
-/// Refuses an empty volume in place of one with data. A database would start, and the run would work.
+/// Refuses an empty volume in place of one with data.
 ///
 /// A new service may be any removed one under another name, with another image and another path.
 fn check_new_claims(
@@ -140,10 +140,11 @@ fn check_new_claims(
     for path in update.new_claims().filter_map(|(claim, _)| after.get(claim.as_str())) {
         let overlaps = |other: &str| Path::new(path).starts_with(other) || Path::new(other).starts_with(path);
         for app in &predecessors {
-            let is_replaced = |(claim, other): &(&str, &str)| {
-                other == path || (overlaps(other) && !after.contains_key(claim)) || !is_mounted(claim)
+            let is_kept = |old_path: &str, claim: &str| {
+                if overlaps(old_path) { after.contains_key(claim) } else { is_mounted(claim) }
             };
-            let Some((claim, old_path)) = claims_of(app).into_iter().find(is_replaced) else { continue };
+            let pod = &app["spec"]["template"]["spec"];
+            let Some((old_path, claim)) = replaced_mount(pod, path, is_kept) else { continue };
             let owner = text(&app["metadata"]["name"]);
             let other_way = if has_worked && !overlaps(old_path) {
                 format!("add the new volume in one run that also mounts {old_path}, and remove that mount in the next")

@@ -53,7 +53,7 @@ pub(crate) struct ContainerState {
     /// Why the environment cannot be resolved.
     pub(super) config_error: Option<String>,
     /// The `VOLUME` paths without a mount that keep the container from starting.
-    pub(super) missing_volumes: Vec<String>,
+    pub(super) missing_volumes: Option<node_api::image_volumes::Report>,
     pub(super) has_failed_pull: bool,
     pub(super) is_ready: bool,
     pub(super) restart_count: u32,

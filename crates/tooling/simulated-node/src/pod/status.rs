@@ -83,8 +83,8 @@ fn has_succeeded(state: &ContainerState) -> bool {
 fn container_status(pod: &PodState, spec: &Value, state: &ContainerState) -> Value {
     let current = match &state.phase {
         Phase::Creating if state.has_failed_pull => json!({"waiting": {"reason": "ErrImagePull"}}),
-        Phase::Creating if !state.missing_volumes.is_empty() => {
-            let message = image_volumes::missing_message(&state.missing_volumes);
+        Phase::Creating if state.missing_volumes.is_some() => {
+            let message = state.missing_volumes.as_ref().map(image_volumes::Report::message);
             json!({"waiting": {"reason": image_volumes::MISSING_REASON, "message": message}})
         }
         Phase::Creating => match &state.config_error {

@@ -99,12 +99,10 @@ fn check_image_volumes(node: &Node, pod: &PodState, object: &Value) -> Result<()
     let exempt = image_volumes::exempt_paths(annotation);
     let mounts = items(&container["volumeMounts"]).iter().map(|mount| text(&mount["mountPath"]));
     let covered = mounts.chain(exempt.iter().map(String::as_str));
-    let missing = image_volumes::uncovered(declared.iter().map(String::as_str), covered);
-    if missing.is_empty() {
-        return Ok(());
-    }
-    let message = image_volumes::missing_message(&missing);
-    pod.update_container(text(&container["name"]), |state| state.missing_volumes = missing);
+    let declared: Vec<&str> = declared.iter().map(String::as_str).collect();
+    let Some(report) = image_volumes::Report::new(&declared, covered) else { return Ok(()) };
+    let message = report.message();
+    pod.update_container(text(&container["name"]), |state| state.missing_volumes = Some(report));
     Err(message.into())
 }
 

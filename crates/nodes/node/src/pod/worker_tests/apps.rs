@@ -125,7 +125,8 @@ async fn a_container_waits_for_a_mount_at_each_volume_of_its_image() {
         let declared = ["/cache", "/data", "/srv/db"].map(|path| (path.to_owned(), json!({})));
         harness.engine.image_config.lock().volumes = declared.into();
         if must_wait {
-            let message = image_volumes::missing_message(&["/data".to_owned()]);
+            let message =
+                image_volumes::Report::new(&["/cache", "/data", "/srv/db"], ["/cache", "/srv"]).unwrap().message();
             let waiting = json!({"reason": image_volumes::MISSING_REASON, "message": message});
             harness
                 .wait_for_status("the wait", |status| status["containerStatuses"][0]["state"]["waiting"] == waiting)

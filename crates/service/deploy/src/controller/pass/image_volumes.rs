@@ -5,6 +5,7 @@ use crate::objects::{self, Kind, deployed_at, template_deployed_at};
 use crate::releases::{Findings, SUBMISSION_ANNOTATION, Submission, pause};
 use crate::rollout::is_active;
 use crate::{Error, NAMESPACE, Outcome, Step, claims, command};
+use node_api::image_volumes::Report;
 use serde_json::{Value, json};
 
 impl Pass<'_> {
@@ -18,30 +19,38 @@ impl Pass<'_> {
             None => Vec::new(),
         };
         let is_current = |pod: &&Value| is_active(pod) && template_deployed_at(pod) == deployed_at(self.deployment);
-        let pods = self.pods.iter().chain(&command_pods).filter(is_current);
-        let Some(paths) = pods.map(|pod| objects::reported_volumes(pod, template)).find(|paths| !paths.is_empty())
-        else {
-            return Ok(false);
-        };
+        let mut pods = self.pods.iter().chain(&command_pods).filter(is_current);
+        let Some(report) = pods.find_map(|pod| objects::reported_volumes(pod, template)) else { return Ok(false) };
         // The Job is created again, with the volumes.
         if let Some(job) = &job {
             command::delete_job_and_pods(self.client, job).await?;
         }
-        let cause = match self.mount(&paths).await {
-            Ok(()) => return Ok(true),
+        let Some(cause) = self.try_to_mount(&report).await? else { return Ok(true) };
+        if self.history.current().outcome != Outcome::Pending {
+            return Ok(false);
+        }
+        self.fail(Findings { cause: Some(cause), step: Some(Step::Image), ..Findings::default() }).await?;
+        Ok(true)
+    }
+
+    /// Returns the cause if the volumes are refused.
+    async fn try_to_mount(&self, report: &Report) -> Result<Option<String>, Error> {
+        let template = &self.deployment["spec"]["template"];
+        if let Some(working) = self.history.last_working()
+            && let Err(error) = objects::check_moved_volumes(self.name, &working.template, template, report)
+        {
+            return Ok(Some(error.to_string()));
+        }
+        let cause = match self.mount(&report.missing).await {
+            Ok(()) => return Ok(None),
             Err(Error::Client(error)) if !is_refusal(&error) => return Err(error.into()),
             Err(Error::VolumeRefused { cause, .. }) => cause,
             Err(error) => error.to_string(),
         };
-        if self.history.current().outcome != Outcome::Pending {
-            return Ok(false);
-        }
-        let cause = format!(
+        Ok(Some(format!(
             "cannot create the volumes of the image at {:.256}: {cause:.512}. To run without one, pass --unset PATH",
-            paths.join(", ")
-        );
-        self.fail(Findings { cause: Some(cause), step: Some(Step::Image), ..Findings::default() }).await?;
-        Ok(true)
+            report.missing.join(", ")
+        )))
     }
 
     async fn mount(&self, paths: &[String]) -> Result<(), Error> {

@@ -77,6 +77,32 @@ fn the_volumes_that_a_node_finds_in_an_image_get_claims_before_anything_runs() -
 }
 
 #[test]
+fn an_image_whose_volume_has_moved_does_not_start_on_an_empty_one() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let Fixture { cli, gateway, .. } = &fixture;
+    let simulator = gateway.env.simulator()?;
+    simulator.declare_volume("registry.test/db:1", "/data");
+    simulator.declare_volume("registry.test/db:2", "/storage");
+    let flags = "registry.test/db:1 --from registry --port 80 --env ROW=first";
+    let site = site(&deploy_script(cli, flags, SHOP_SCRIPT)?.ok()?)?;
+
+    // The run knows the image's volumes.
+    let input = json!({"image": "registry.test/db:2", "imageDefaults": {"volumes": ["/storage"]}});
+    let refused = gateway.try_call(&gateway.sign_in("first.test")?, "deployImage", &input)?;
+    ensure!(String::from_utf8_lossy(&refused.body).contains("pass --volume /storage"));
+
+    // Only the node knows them.
+    let update = "deploy registry.test/db:2 --from registry";
+    cli.run(update)?.expect_error("would get an empty volume at /storage")?;
+    site.wait_for("/", 200, "first")?;
+    assert_eq!(cli.kubectl("kubeconfig", "db")?.list(&["persistentvolumeclaims"])?.len(), 1);
+
+    cli.output(&format!("{update} --volume /storage"))?;
+    cli.output("cluster delete db")?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
 fn a_release_fails_if_a_volume_of_its_image_is_refused() -> Result<()> {
     let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
     let cli = &fixture.cli;
