@@ -135,8 +135,13 @@ pub(crate) fn read(
     let referenced = references::names_in(&text);
     names.extend(referenced.iter().map(String::as_str));
     let variables = compose.variables(&names)?;
+    let mut with_env_files = None;
+    if text.contains("env_file") {
+        with_env_files = compose.read_with_env_files(file.as_deref(), name).or_else(|| written.clone());
+    }
     let input = translate::Input {
         document: &document,
+        with_env_files: with_env_files.unwrap_or_default(),
         written: written.unwrap_or_default(),
         referenced,
         directory,

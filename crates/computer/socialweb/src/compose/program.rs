@@ -47,7 +47,16 @@ impl Compose {
 
     /// Like [`Self::read`], without interpolation. Some versions of Compose fail at that if a port has a variable.
     pub(super) fn read_as_written(&self, file: Option<&Path>, name: Option<&str>) -> Option<Value> {
-        let output = self.command_for(file, name).args(["config", "--no-interpolate"]).output().ok()?;
+        self.read_with("--no-interpolate", file, name)
+    }
+
+    /// Like [`Self::read`], with the `env_file` of each service. Only recent versions of Compose can do that.
+    pub(super) fn read_with_env_files(&self, file: Option<&Path>, name: Option<&str>) -> Option<Value> {
+        self.read_with("--no-env-resolution", file, name)
+    }
+
+    fn read_with(&self, flag: &str, file: Option<&Path>, name: Option<&str>) -> Option<Value> {
+        let output = self.command_for(file, name).args(["config", flag]).output().ok()?;
         if !output.status.success() {
             return None;
         }

@@ -2,11 +2,13 @@
 //! client refuses a secret in a field that viewers can read.
 
 use super::Findings;
+use super::files::{Entry, file_name, relative};
 use super::model::strings;
 use super::translate::Input;
 use deploy::project::Service;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::path::Path;
 
 /// The variables in these keys select a version or a port of the host, and each run may choose another.
 const KEYS_WITHOUT_VALUES: [&str; 3] = ["build", "image", "ports"];
@@ -54,6 +56,28 @@ pub(super) fn record(input: &Input, written: &Value, service: &mut Service) {
                 service.unset_variables.insert(name, keys);
             }
         }
+    }
+}
+
+/// Records which of the service's optional dotenv files this computer has. An empty one is neither given nor missing.
+pub(super) fn record_env_files(input: &Input, name: &str, service: &mut Service) {
+    let entries = input.with_env_files["services"][name]["env_file"].as_array().into_iter().flatten();
+    for path in entries.filter(|entry| entry["required"] == false).filter_map(|entry| entry["path"].as_str()) {
+        let path = input.directory.join(path);
+        let label = env_file_label(&path, input.directory);
+        if input.files.entry(&path) == Entry::Absent {
+            service.missing_env_files.insert(label);
+        } else if !input.files.read_file(&path).is_ok_and(|file| file.content.is_empty()) {
+            service.given_variables.insert(label);
+        }
+    }
+}
+
+/// The label is the same in every checkout, and differs from the name of any variable.
+fn env_file_label(path: &Path, directory: &Path) -> String {
+    match relative(path, directory) {
+        Some(inside) => format!("./{inside}"),
+        None => format!(".../{}", file_name(path)),
     }
 }
 

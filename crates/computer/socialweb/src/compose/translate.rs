@@ -20,6 +20,8 @@ pub(super) struct Input<'a> {
     pub(super) document: &'a Document,
     /// The document without interpolation, or null if that is unknown.
     pub(super) written: Value,
+    /// The document with the `env_file` of each service, or null if it has none.
+    pub(super) with_env_files: Value,
     /// The names of the variables that the file refers to.
     pub(super) referenced: BTreeSet<String>,
     /// The project's directory, as an absolute path.
@@ -140,6 +142,7 @@ fn translate_service(input: &Input, name: &str, source: &model::Service, finding
     set_privileges(source, &mut service, findings);
     set_network(source, &mut service, findings);
     references::record(input, written, &mut service);
+    references::record_env_files(input, name, &mut service);
     references::check_visible_fields(input, written, &service, findings);
     service.aliases = aliases(input, name, source);
     service.aliases.remove(&service.name);

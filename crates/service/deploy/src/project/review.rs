@@ -3,7 +3,7 @@
 use super::Plan;
 use crate::apply::Update;
 use crate::objects::{GIVEN_VARIABLES_ANNOTATION, Kind, PROJECT_LABEL, annotation, persistent_mounts, replaced_mount};
-use crate::{Error, command, name_of, text};
+use crate::{Error, command, name_of, secrets, text};
 use api::Cluster;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -86,7 +86,8 @@ pub(super) fn check(
     check_new_claims(update, updates, removed, cluster)
 }
 
-/// Refuses a default, as in `${NAME:-}`, in place of a deployed value. A checkout without `.env` has only the defaults.
+/// Refuses a default, as in `${NAME:-}`, or a missing dotenv file in place of a deployed value. A checkout without `.env` has
+/// only the defaults.
 fn check_unset_variables(update: &Update<'_>, cluster: &Cluster) -> Result<(), Error> {
     let Some(service) = &update.settings.service else { return Ok(()) };
     // The source of a preview keeps its values.
@@ -100,6 +101,20 @@ fn check_unset_variables(update: &Update<'_>, cluster: &Cluster) -> Result<(), E
         let deployed = text(&update.before(Kind::Secret)["data"][key]);
         !deployed.is_empty() && deployed != text(&update.after(Kind::Secret)["data"][key])
     };
+    let was_given = |name: &&String| given.as_ref().is_none_or(|given| given.contains(name));
+    if let Some(file) = service.missing_env_files.iter().find(was_given) {
+        let mut keys: Vec<String> =
+            secrets::values_of(update.before(Kind::Secret)).into_iter().map(|(key, _)| key).collect();
+        keys.retain(|key| !key.starts_with('.') && is_replaced(key));
+        if !keys.is_empty() {
+            return Err(Error::Conflict(format!(
+                "{} would lose the deployed value of {:.512}, because this run lacks its env_file {file:.256}; copy that file \
+                 here. To do without its values, make it empty for one run",
+                service.name,
+                keys.join(", ")
+            )));
+        }
+    }
     let mut lost = Vec::new();
     for (variable, keys) in &service.unset_variables {
         let is_lost = match &given {

@@ -81,12 +81,16 @@ pub struct Service {
     pub extra_hosts: BTreeMap<String, String>,
     /// The variables, which are stored as secrets. One without a value keeps the deployed value, if it has one.
     pub variables: BTreeMap<String, Option<String>>,
-    /// The names of the file's variables that the service refers to, and that have a value. Its release records them.
+    /// The names of the file's variables that the service refers to, and that have a value, and the paths of its optional
+    /// dotenv files that have content. Its release records them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub given_variables: BTreeSet<String>,
-    /// The names of those that are not set, each with the keys of [`Self::variables`] that may refer to it.
+    /// The names of the variables that are not set, each with the keys of [`Self::variables`] that may refer to it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unset_variables: BTreeMap<String, BTreeSet<String>>,
+    /// The paths of its optional dotenv files that do not exist.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing_env_files: BTreeSet<String>,
     /// See [`Settings::url_variables`](crate::Settings::url_variables).
     pub url_variables: BTreeMap<String, String>,
     /// The mount at each absolute path. An image's volume that none of them covers is persistent too.

@@ -272,6 +272,33 @@ fn a_password_in_the_commands_of_a_project_is_only_in_secrets() -> Result<()> {
     fixture.gateway.env.teardown()
 }
 
+#[test]
+fn a_checkout_without_an_optional_env_file_does_not_remove_its_variables() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    let mut web = super::projects::service("1", "sleep infinity");
+    web["env_file"] = json!(["${STAGE_:-live}.env", "never.env"].map(|path| json!({"path": path, "required": false})));
+    let mut file = json!({"name": "shop", "services": {"web": web}});
+    let directory = cli.home().join("shop");
+    let env_file = directory.join("live.env");
+    write_project(&directory, &file, "")?;
+    std::fs::write(&env_file, "KEY=live\n")?;
+    cli.output("deploy ./shop")?;
+
+    std::fs::remove_file(&env_file)?;
+    cli.run("deploy ./shop")?.expect_error("value of KEY, because this run lacks its env_file ./live.env")?;
+
+    // A file that the deployed release did not have prevents no change.
+    std::fs::write(&env_file, "")?;
+    cli.output("deploy ./shop")?;
+    std::fs::remove_file(&env_file)?;
+    file["services"]["web"]["environment"]["V"] = "2".into();
+    write_project(&directory, &file, "")?;
+    cli.output("deploy ./shop --dry-run")?;
+    cli.output("cluster delete shop")?;
+    fixture.gateway.env.teardown()
+}
+
 mod long {
     use super::*;
 
