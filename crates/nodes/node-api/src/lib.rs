@@ -8,6 +8,7 @@
 
 pub mod apps;
 pub mod architecture;
+pub mod capabilities;
 pub mod cloud_check;
 pub mod cloud_config;
 pub mod disk;

@@ -486,6 +486,12 @@ async fn volumes_and_devices_are_confined(node: &TestNode) {
     spec.security.add_capabilities = vec!["MKNOD".into()];
     let (_, log) = node.run(&spec).await;
     assert!(log.starts_with("0\n") && log.contains("/own: Permission denied"), "{log}");
+    let script = "for dir in /dev /dev/shm /volume; do mknod $dir/own c 1 3 && echo x > $dir/own; done";
+    let mut in_mounts = node.spec("mounted-devices", script);
+    in_mounts.security.add_capabilities = vec!["MKNOD".into()];
+    in_mounts.mounts = vec![bind_mount(volume.clone(), "/volume", false)];
+    let (_, log) = node.run(&in_mounts).await;
+    assert_eq!(log.matches("/own: Permission denied").count(), 3, "{log}");
     spec.security.privileged = true;
     let (_, log) = node.run(&spec).await;
     assert_eq!(log, "0\n");

@@ -8,7 +8,7 @@ use crate::arguments::units;
 use anyhow::{Context, Result, anyhow};
 use apimachinery::validation::dns1123_label;
 use deploy::HealthCheck;
-use deploy::project::{CAPABILITIES, MAX_SERVICES, Project, Resources, Service};
+use deploy::project::{MAX_SERVICES, Project, Resources, Service, can_add_capability};
 use node_api::Architecture;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -200,7 +200,7 @@ fn set_privileges(source: &model::Service, service: &mut Service, findings: &mut
     let capability = |name: &String| name.to_uppercase().trim_start_matches("CAP_").to_owned();
     service.added_capabilities = source.cap_add.iter().map(capability).collect();
     service.dropped_capabilities = source.cap_drop.iter().map(capability).collect();
-    for name in service.added_capabilities.iter().filter(|name| !CAPABILITIES.contains(&name.as_str())) {
+    for name in service.added_capabilities.iter().filter(|name| !can_add_capability(name)) {
         findings.refuse(format!("the capability {name} is not allowed; remove it from `cap_add`"));
     }
     for group in &source.group_add {

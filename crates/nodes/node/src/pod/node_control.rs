@@ -2,31 +2,7 @@
 //! no I/O.
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
-
-/// A container cannot reach beyond its own namespaces with these capabilities.
-const CONFINED_CAPABILITIES: &[&str] = &[
-    "AUDIT_WRITE",
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "FOWNER",
-    "FSETID",
-    "IPC_LOCK",
-    "IPC_OWNER",
-    "KILL",
-    "LEASE",
-    "NET_BIND_SERVICE",
-    "NET_BROADCAST",
-    "SETFCAP",
-    "SETGID",
-    "SETPCAP",
-    "SETUID",
-    "SYS_CHROOT",
-    "SYS_NICE",
-    "SYS_PTRACE",
-    "SYS_RESOURCE",
-];
-/// These are confined only in a Pod with its own network. On the node's network, a packet socket bypasses the rules.
-pub(super) const NETWORK_CAPABILITIES: [&str; 2] = ["NET_ADMIN", "NET_RAW"];
+use node_api::capabilities::{self, Sharing};
 
 /// A setting with which a container controls its node.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,12 +20,16 @@ pub(super) fn check(pod: &PodSpec, container: &Container) -> Result<(), Controls
     if pod.host_pid == Some(true) {
         return Err(ControlsNode("hostPID: true".to_owned()));
     }
+    let propagates = |mount: &VolumeMount| mount.mount_propagation.as_deref().is_some_and(|mode| mode != "None");
+    let sharing = Sharing {
+        network: pod.host_network == Some(true),
+        mounts: container.volume_mounts.iter().flatten().any(propagates),
+    };
     let added = security.and_then(|security| security.capabilities.as_ref()?.add.as_deref());
     for capability in added.unwrap_or_default() {
         let upper_case = capability.to_ascii_uppercase();
         let name = upper_case.strip_prefix("CAP_").unwrap_or(&upper_case);
-        let is_for_own_network = NETWORK_CAPABILITIES.contains(&name) && pod.host_network != Some(true);
-        if !CONFINED_CAPABILITIES.contains(&name) && !is_for_own_network {
+        if !capabilities::is_confined(name, sharing) {
             return Err(ControlsNode(format!("the capability {name}")));
         }
     }
@@ -73,7 +53,11 @@ mod tests {
         let add = |names: &[&str]| json!({"securityContext": {"capabilities": {"add": names}}});
         let host_path = json!({"volumes": [{"name": "v", "hostPath": {"path": "/etc/localtime"}}]});
         let mount = |read_only| json!({"volumeMounts": [{"name": "v", "mountPath": "/v", "readOnly": read_only}]});
+        let mut propagated = add(&["MKNOD"]);
+        propagated["volumeMounts"] = json!([{"name": "v", "mountPath": "/v", "mountPropagation": "HostToContainer"}]);
         for (mut pod, mut container, refused_setting) in [
+            (json!({}), add(&["MKNOD"]), None),
+            (json!({}), propagated, Some("MKNOD")),
             (json!({}), json!({}), None),
             (json!({}), json!({"securityContext": {"privileged": true}}), Some("privileged")),
             (json!({"hostPID": true}), json!({}), Some("hostPID")),

@@ -304,7 +304,7 @@ async fn build_spec(
     }
     let (user, mut security) = resolve_security(pod, spec, &image)?;
     if blocks_outbound && pod_spec.host_network == Some(true) {
-        security.drop_capabilities.extend(node_control::NETWORK_CAPABILITIES.map(str::to_owned));
+        security.drop_capabilities.extend(node_api::capabilities::NETWORK.map(str::to_owned));
     }
     let shared_namespaces = shared_namespaces(context, pod, &spec.name, &job.sandbox).await?;
     if let Some(signal) = spec.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()) {

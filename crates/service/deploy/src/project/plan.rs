@@ -1,6 +1,6 @@
 //! Validates a project, orders its services, and derives their settings. It performs no I/O.
 
-use super::{CAPABILITIES, File, MAX_FILE_BYTES, MAX_FILES, MAX_MOUNTS, MAX_SERVICES, Mount, Project, Service};
+use super::{File, MAX_FILE_BYTES, MAX_FILES, MAX_MOUNTS, MAX_SERVICES, Mount, Project, Service, can_add_capability};
 use crate::image_defaults::is_database_port;
 use crate::objects::{JOINING_CPU_MILLIS, JOINING_MEMORY_MIB};
 use crate::settings::{MAX_VARIABLES, is_mount_path, require};
@@ -268,7 +268,7 @@ fn validate(project: &Project, service: &Service) -> Result<(), Error> {
         "each of its extra hosts needs an IP address".to_owned()
     })?;
     for capability in &service.added_capabilities {
-        require(CAPABILITIES.contains(&capability.as_str()), || {
+        require(can_add_capability(capability), || {
             format!("it cannot add the capability {capability:.64}; run it with a Kubernetes manifest")
         })?;
     }

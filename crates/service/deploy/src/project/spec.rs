@@ -15,28 +15,11 @@ pub const MAX_FILES: usize = 256;
 pub const MAX_FILE_BYTES: usize = 512 << 10;
 /// The size of a project as JSON.
 pub const MAX_PROJECT_BYTES: usize = 4 << 20;
-/// The capabilities that a service can add. Others would give a token that may only deploy control of the node.
-pub const CAPABILITIES: [&str; 19] = [
-    "AUDIT_WRITE",
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "FOWNER",
-    "FSETID",
-    "IPC_LOCK",
-    "KILL",
-    "MKNOD",
-    "NET_ADMIN",
-    "NET_BIND_SERVICE",
-    "NET_RAW",
-    "SETFCAP",
-    "SETGID",
-    "SETPCAP",
-    "SETUID",
-    "SYS_CHROOT",
-    "SYS_NICE",
-    "SYS_PTRACE",
-    "SYS_RESOURCE",
-];
+
+/// Whether a service can add a capability. Others would give a token that may only deploy control of the node.
+pub fn can_add_capability(name: &str) -> bool {
+    node_api::capabilities::is_confined(name, node_api::capabilities::Sharing::default())
+}
 
 /// The input of one run.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -127,7 +110,7 @@ pub struct Service {
     pub stop_signal: Option<String>,
     /// The time from that signal to SIGKILL. The default is 10.
     pub stop_grace_seconds: Option<u32>,
-    /// Some of [`CAPABILITIES`].
+    /// Capabilities that [`can_add_capability`] accepts.
     pub added_capabilities: Vec<String>,
     /// Capabilities without `CAP_`, or `ALL`.
     pub dropped_capabilities: Vec<String>,
