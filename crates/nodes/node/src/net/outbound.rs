@@ -105,6 +105,11 @@ impl Outbound {
         *self.is_blocked.borrow()
     }
 
+    /// Follows [`Self::is_blocked`].
+    pub(crate) fn subscribe(&self) -> watch::Receiver<bool> {
+        self.is_blocked.subscribe()
+    }
+
     /// Returns when the rules cover a Pod, whose containers must not start before. A Pod without an `address` uses the
     /// node's network.
     pub(crate) async fn admit(&self, pod: &Pod, address: Option<Ipv4Addr>) -> Result<(), BoxError> {
@@ -166,7 +171,8 @@ impl Outbound {
         let call = async {
             let _lock = self.request_lock.lock().await;
             let response: Response = self.control_plane.call(SERVICE, request).await?;
-            self.is_blocked.send_replace(response.blocks_outbound);
+            let stated = response.blocks_outbound;
+            self.is_blocked.send_if_modified(|is_blocked| std::mem::replace(is_blocked, stated) != stated);
             Ok(())
         };
         tokio::time::timeout(REQUEST_TIMEOUT, call).await?

@@ -43,6 +43,16 @@ pub(super) fn check(pod: &PodSpec, container: &Container) -> Result<(), Controls
     Ok(())
 }
 
+/// Like [`check`], for a container that has started while the connections were allowed. On the node's network, it then has
+/// the capabilities that a later start drops.
+pub(super) fn check_running(pod: &PodSpec, container: &Container) -> Result<(), ControlsNode> {
+    check(pod, container)?;
+    if pod.host_network == Some(true) {
+        return Err(ControlsNode("hostNetwork and the capability NET_RAW".to_owned()));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -78,6 +88,14 @@ mod tests {
                 (Err(ControlsNode(setting)), Some(expected)) if setting.contains(expected) => {}
                 (result, _) => panic!("{pod}: {result:?}"),
             }
+        }
+    }
+
+    #[test]
+    fn a_running_container_on_the_nodes_network_must_start_again() {
+        for is_on_host in [false, true] {
+            let pod = PodSpec { host_network: Some(is_on_host), ..PodSpec::default() };
+            assert_eq!(check_running(&pod, &Container::default()).is_err(), is_on_host);
         }
     }
 }

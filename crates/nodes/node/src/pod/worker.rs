@@ -4,6 +4,7 @@
 //! actions, such as starting a container, run as tasks that send their results back as *reports*. The worker applies
 //! each report to the state and plans again.
 
+mod outbound;
 mod publish;
 mod reports;
 mod updates;
@@ -24,11 +25,12 @@ use crate::container::logs::PodLogs;
 use crate::stored_status::AcknowledgedWrite;
 use crate::suspension::{self, ThawGuard};
 use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use node_api::apps::PROBE_EARLY_ANNOTATION;
 use node_api::exhaustion::Exhaustion;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
@@ -121,6 +123,8 @@ struct Worker {
     reports: mpsc::Sender<Report>,
     cancellations: BTreeMap<String, Arc<Notify>>,
     probes: BTreeMap<String, Vec<(ProbeKind, AbortHandle)>>,
+    /// The containers whose last start was not checked against a block of outbound connections.
+    started_unblocked: BTreeSet<String>,
     /// The results of each container's probes.
     probe_counts: BTreeMap<String, Vec<ProbeCounts>>,
     /// `None` before the first status write, and after one that failed.
@@ -151,6 +155,7 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
         reports,
         cancellations: BTreeMap::new(),
         probes: BTreeMap::new(),
+        started_unblocked: BTreeSet::new(),
         probe_counts: BTreeMap::new(),
         last_write: None,
         status_written_at: tokio::time::Instant::now(),
@@ -170,7 +175,9 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
     }
     worker.set_desired(initial);
     let mut resumes = suspension::subscribe_to_resumes();
+    let mut outbound_setting = worker.outbound().map(|outbound| outbound.subscribe());
     loop {
+        worker.kill_node_controllers();
         // NetworkPolicies must see changes to the Pod's labels.
         if let (Some(controller), Some(network)) = (&worker.context.network, &worker.sandbox.network) {
             controller.set_pod(&worker.pod, network.address);
@@ -199,6 +206,7 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
                 worker.set_desired(next);
             }
             Some(_) = worker.tasks.join_next() => {}
+            Some(Ok(())) = OptionFuture::from(outbound_setting.as_mut().map(watch::Receiver::changed)) => {}
             Ok(guard) = resumes.recv() => {
                 worker.handle_resume(guard, Timestamp::now());
                 // The containers were frozen, so the reconcile is not urgent.
@@ -425,6 +433,11 @@ impl Worker {
     }
 
     fn start_container(&mut self, name: String) {
+        if self.blocks_outbound() {
+            self.started_unblocked.remove(&name);
+        } else {
+            self.started_unblocked.insert(name.clone());
+        }
         let observed = self.state.containers.entry(name.clone()).or_default();
         if let Some((_, container)) = find_container(&self.pod, &name) {
             observed.resources = Some(allocated_resources(&self.pod, &container));

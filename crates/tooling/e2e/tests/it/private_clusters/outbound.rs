@@ -153,6 +153,7 @@ mod long {
         kubectl.wait(&["pod/root"], "--for=condition=Ready")?;
         env.run(&["cluster", "update", "copy", "--outbound=block"])?;
         wait_until_calls(false)?;
+        kubectl.until("pod/root", |pod| pod["status"].to_string().contains("--outbound allow"))?;
 
         // A suspended node must learn of a change before its containers run again.
         env.run(&["cluster", "update", "copy", "--outbound=allow", "--sleep-mode=suspend"])?;
