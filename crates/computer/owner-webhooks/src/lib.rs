@@ -17,7 +17,7 @@ use anyhow::{Context, Result, bail};
 use async_trait::async_trait;
 use atproto::{Did, HttpOptions, Secret, Url};
 use controller_runtime::Informers;
-use gateway::{Account, Error, ErrorKind, Renting, WebhookStatus};
+use gateway::{Account, Error, ErrorKind, Renting, WebhookAuthors, WebhookStatus};
 use parking_lot::Mutex;
 use runtime::{Shutdown, TaskSet};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ use server_base::accounts::OwnedAccounts;
 use server_base::ownership::Ownership;
 use server_base::webhook::WebhookClient;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use store::keys::KeyKind;
 use vault::{Expected, Vault};
@@ -63,6 +63,8 @@ pub struct OwnerWebhooks {
     accounts: apiserver::Accounts,
     owned_accounts: OwnedAccounts,
     client: WebhookClient,
+    /// Empty until the gateway has started.
+    authors: OnceLock<WebhookAuthors>,
     /// By account ID. An account has an entry for a day after its last notification.
     outboxes: Mutex<BTreeMap<String, Outbox>>,
     shutdown: Shutdown,
@@ -92,6 +94,7 @@ pub fn start(dependencies: Dependencies<'_>, informers: &Informers, tasks: &mut 
         accounts: server.accounts(),
         owned_accounts: OwnedAccounts::new(informers),
         client: WebhookClient::new(http),
+        authors: OnceLock::new(),
         outboxes: Mutex::default(),
         shutdown: tasks.shutdown().clone(),
     });
@@ -131,26 +134,42 @@ impl OwnerWebhooks {
         while let Some(notification) = self.with_outbox(account, Outbox::pop).flatten() {
             for delay in ATTEMPT_DELAYS {
                 tokio::time::sleep(delay).await;
-                let error = self.deliver(account, &notification).await.err().map(|error| format!("{error:#}"));
-                let is_delivered = error.is_none();
+                let outcome = self.deliver(account, &notification).await;
+                let is_settled = outcome.is_ok();
+                let error = outcome.unwrap_or_else(|error| Some(format!("{error:#}")));
                 self.with_outbox(account, |outbox| outbox.last_error = error);
-                if is_delivered {
+                if is_settled {
                     break;
                 }
             }
         }
     }
 
-    /// Succeeds at once if the account has no webhook. The error is the text for the owner.
-    async fn deliver(&self, account: &str, notification: &Notification) -> Result<()> {
-        match self.read(account).await {
-            Ok(Some((record, _))) => self.post(&record, notification).await,
-            Ok(None) => Ok(()),
+    /// Succeeds at once if the account has no webhook. Returns the reason if the notification is withheld. That and the
+    /// error are texts for the owner.
+    async fn deliver(&self, account: &str, notification: &Notification) -> Result<Option<String>> {
+        let record = match self.read(account).await {
+            Ok(Some((record, _))) => record,
+            Ok(None) => return Ok(None),
             Err(error) => {
                 tracing::warn!(account, error = format!("{error:#}"), "cannot read the webhook of an account");
                 bail!("the server cannot read the webhook's URL; the cause is in its log")
             }
+        };
+        if let Some(author) = &record.author
+            && *author != record.did
+        {
+            let authors = self.authors.get().context("the gateway has not started yet")?;
+            let Ok(is_admitted) = authors.admits(&record.did, author).await else {
+                bail!("the server cannot check the member who has set the webhook")
+            };
+            if !is_admitted {
+                return Ok(Some(format!(
+                    "{author} has set the webhook, and is suspended, not admitted or no longer an admin; set it again"
+                )));
+            }
         }
+        self.post(&record, notification).await.map(|()| None)
     }
 
     async fn post(&self, record: &Record, notification: &Notification) -> Result<()> {
@@ -181,6 +200,10 @@ impl OwnerWebhooks {
 
 #[async_trait]
 impl gateway::Webhooks for OwnerWebhooks {
+    fn connect(&self, authors: WebhookAuthors) {
+        self.authors.get_or_init(|| authors);
+    }
+
     async fn get(&self, account: &Account) -> gateway::Result<Option<WebhookStatus>> {
         let id = self.account_id(account).await?;
         let Some((record, _)) = self.read(&id).await.map_err(Error::internal)? else { return Ok(None) };

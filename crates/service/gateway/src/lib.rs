@@ -78,4 +78,4 @@ pub use ssh::{Admission, SshGateway};
 pub use tls::TlsFiles;
 pub use transfers::{Archive, CopyOptions, SpecFilter, Transfers};
 pub use url_check::IngressListener;
-pub use webhooks::{WebhookStatus, Webhooks};
+pub use webhooks::{WebhookAuthors, WebhookStatus, Webhooks};

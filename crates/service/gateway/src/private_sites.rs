@@ -53,7 +53,7 @@ impl Admission {
     }
 }
 
-fn is_refusal(error: &Error) -> bool {
+pub(crate) fn is_refusal(error: &Error) -> bool {
     matches!(error.kind, ErrorKind::Unauthorized | ErrorKind::Forbidden | ErrorKind::IdentityRevoked)
 }
 

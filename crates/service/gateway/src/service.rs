@@ -95,6 +95,7 @@ pub async fn start(
     tracing::info!(address, url = %gateway.site.origin, did = %gateway.site.did(), "serving the gateway");
     listener::serve_replicas(&gateway, listener.drain().clone(), tasks);
     crate::methods::account_recovery::shared_accounts::serve_replicas(&gateway, tasks);
+    crate::webhooks::connect(&gateway);
     spawn(tasks, "gateway", gateway.clone(), move |gateway| listener::serve(gateway, listener.clone(), tls.clone()));
     spawn(tasks, "gateway expiry", gateway.clone(), expire_periodically);
     spawn(tasks, "gateway sweep", gateway.clone(), sweep::run);

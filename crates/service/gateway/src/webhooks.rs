@@ -2,20 +2,26 @@
 //!
 //! The path and the query of its URL are a secret: no output, error or audit event contains them.
 
+use crate::auth::person;
 use crate::methods::tokens::describe_author;
 use crate::methods::{Call, omit_nulls};
+use crate::private_sites::is_refusal;
 use crate::service::Gateway;
 use crate::{Account, Error, ErrorKind, Result};
 use async_trait::async_trait;
 use atproto::{Did, Url};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::sync::{Arc, Weak};
 
 const MAX_URL_BYTES: usize = 2048;
 
 /// Stores the webhook of each account, and delivers notifications to it.
 #[async_trait]
 pub trait Webhooks: Send + Sync + 'static {
+    /// Receives the check of authors when the gateway starts.
+    fn connect(&self, authors: WebhookAuthors);
+
     /// Describes the account's webhook, if it has one.
     async fn get(&self, account: &Account) -> Result<Option<WebhookStatus>>;
 
@@ -35,6 +41,28 @@ pub trait Webhooks: Send + Sync + 'static {
 impl std::fmt::Debug for dyn Webhooks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Webhooks")
+    }
+}
+
+/// Decides whether the webhook of a member may receive notifications. The gateway owns the webhooks, so this handle is weak.
+#[derive(Clone)]
+pub struct WebhookAuthors(Weak<Gateway>);
+
+impl WebhookAuthors {
+    /// Whether the member who has set the webhook of `owner` is still an administrator, and may use the gateway.
+    pub async fn admits(&self, owner: &Did, author: &Did) -> Result<bool> {
+        let gateway = self.0.upgrade().ok_or_else(|| ErrorKind::ClusterUnavailable.with("the gateway has stopped"))?;
+        match person::check_creator(&*gateway, owner, author).await {
+            Ok(()) => Ok(true),
+            Err(error) if is_refusal(&error) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+pub(crate) fn connect(gateway: &Arc<Gateway>) {
+    if let Some(webhooks) = &gateway.options.webhooks {
+        webhooks.connect(WebhookAuthors(Arc::downgrade(gateway)));
     }
 }
 

@@ -36,8 +36,12 @@ pub(super) async fn check_policy(
     check_creator(gateway, did, holder).await
 }
 
-/// Fails unless the member who has created a token in the account of `owner` could still do so.
-async fn check_creator<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, owner: &Did, creator: &Did) -> Result<()> {
+/// Fails unless the member who has created a token or the webhook in the account of `owner` could still do so.
+pub(crate) async fn check_creator<C: AccountDirectory + ?Sized>(
+    gateway: &Gateway<C>,
+    owner: &Did,
+    creator: &Did,
+) -> Result<()> {
     let membership = gateway.sessions.membership(owner, creator).await?;
     if membership.is_none_or(|membership| membership.role(None) != Some(MemberRole::Admin)) {
         return Err(ErrorKind::Forbidden.with(format!(

@@ -13,7 +13,7 @@ mod redeploys;
 mod registry;
 mod release_model;
 mod releases;
-mod removal;
+pub(crate) mod removal;
 mod rules;
 mod short_names;
 mod test_clusters;

@@ -68,6 +68,29 @@ impl Drop for Receiver {
 }
 
 #[test]
+fn the_webhook_of_a_member_gets_nothing_during_their_suspension() -> Result<()> {
+    let receiver = Receiver::start()?;
+    let fixture = Fixture::with_mode(Mode::InProcess, &["--usage-interval=1s"])?;
+    let Fixture { cli, gateway, .. } = &fixture;
+    let admin = |arguments: &[&str]| gateway.env.run(&[&["admin", "account"], arguments].concat());
+    let member = crate::pipelines::removal::member_session(&fixture, "second.test")?;
+    cli.output("member add second.test --role admin")?;
+    gateway.call(&member, "putWebhook", &json!({"url": receiver.url("member")}))?;
+
+    admin(&["suspend", "second.test"])?;
+    admin(&["set-limits", HANDLE, "--traffic=0"])?;
+    until("the withheld notification", WAIT_TIMEOUT, || {
+        Ok(cli.json("webhook get")?["lastError"].as_str().is_some_and(|error| error.contains("is suspended")))
+    })?;
+    assert_eq!(receiver.events("member", "limitReached").len(), 0);
+
+    admin(&["resume", "second.test"])?;
+    admin(&["set-limits", HANDLE, "--node-hours=0"])?;
+    receiver.wait_for("member", "limitReached", 1)?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
 fn an_owner_hears_of_a_crash_once_and_of_limits_beside_a_slow_webhook() -> Result<()> {
     let receiver = Receiver::start()?;
     let fixture = Fixture::with_mode(Mode::InProcess, &["--usage-interval=1s"])?;

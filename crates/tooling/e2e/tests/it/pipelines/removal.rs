@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde_json::Value;
 
 /// Returns a command-line session of `handle` that selects the account of `first.test`.
-pub(super) fn member_session(fixture: &Fixture, handle: &str) -> Result<Credential> {
+pub(crate) fn member_session(fixture: &Fixture, handle: &str) -> Result<Credential> {
     let gateway = &fixture.gateway;
     fixture.user(handle)?;
     let Credential::Bearer(session) = gateway.device_login(&gateway.sign_in(handle)?, handle)? else {
