@@ -24,14 +24,21 @@ pub(crate) async fn revoke_all(Call { caller, .. }: Call) -> Result<Value> {
     revoke_in_own_account(&caller, &mut report).await?;
     // The thief may have the key of any VM, and needs no gateway to use it.
     report.revoked.extend(gateway.release_vms(did).await?.iter().map(|name| Entry::new("VM", name, None)));
+    // A failure in one account must not keep the credentials in the others valid.
+    let mut failure = None;
     // A user whom the operator has suspended must not change the accounts of others.
     if gateway.control_plane.denial(did).await? != Some(Denial::Operator) {
         for membership in gateway.sessions.memberships_of(did).await? {
-            let shared = shared_accounts::revoke(gateway, &membership.owner, did).await?;
-            report.add_shared(&membership.owner, shared);
+            match shared_accounts::revoke(gateway, &membership.owner, did).await {
+                Ok(shared) => report.add_shared(&membership.owner, shared),
+                Err(error) => failure = Some(error),
+            }
         }
     }
     remove_ssh_keys(&caller, &mut report).await;
+    if let Some(error) = failure {
+        return Err(error);
+    }
     // The sessions are last, so that the client can repeat the call after a failure.
     gateway.revoke_account(did, Denial::User).await?;
     tracing::info!(%did, revoked = report.revoked.len(), "revoked all access to an account");

@@ -25,27 +25,38 @@ const MAX_REPORT_BYTES: u64 = 16 << 20;
 
 /// Revokes what `member` has created in the account of `owner`.
 pub(super) async fn revoke(gateway: &Gateway, owner: &Did, member: &Did) -> Result<Report> {
-    let Some(stream) = connect_to_owner(gateway, owner, member).await? else {
-        return revoke_here(gateway, owner, member).await;
-    };
-    read_report(stream).await.map_err(|error| {
-        tracing::warn!(%owner, %member, %error, "another replica has not finished a revocation");
-        ErrorKind::ClusterUnavailable.with(format!("cannot revoke what you have created in {owner}; try again"))
-    })
+    let delegated = delegate(gateway, owner, member).await;
+    complete(owner, delegated, revoke_here(gateway, owner, member)).await
 }
 
-/// Returns `None` if this replica must do the work.
-async fn connect_to_owner(gateway: &Gateway, owner: &Did, member: &Did) -> Result<Option<Box<dyn Stream>>> {
+/// Runs `local` unless another replica has done the work. That replica's outage must not leave a thief's credentials valid,
+/// but without its lock, `local` can miss one that is being created.
+async fn complete(
+    owner: &Did,
+    delegated: Result<Option<Report>, BoxError>,
+    local: impl Future<Output = Result<Report>>,
+) -> Result<Report> {
+    match delegated {
+        Ok(Some(report)) => Ok(report),
+        Ok(None) => local.await,
+        Err(error) => {
+            tracing::warn!(%owner, %error, "revoking credentials without the replica that owns their account");
+            local.await?;
+            Err(ErrorKind::ClusterUnavailable.with(format!(
+                "some of what you have created in {owner} may remain, because its server does not respond; try again"
+            )))
+        }
+    }
+}
+
+/// Returns `None` if this replica owns the account.
+async fn delegate(gateway: &Gateway, owner: &Did, member: &Did) -> Result<Option<Report>, BoxError> {
     let Some(replicas) = &gateway.options.owners else { return Ok(None) };
     let Some(account) = gateway.account_id(&workspace_name(owner.as_str())).await? else { return Ok(None) };
     let note = format!("{owner} {member}");
-    match owners::open(&**replicas, SERVICE, &account, &note, Ipv4Addr::UNSPECIFIED.into()).await {
-        Ok(stream) => Ok(stream),
-        // The outage of a replica must not leave a thief's credentials valid.
-        Err(error) => {
-            tracing::warn!(%owner, %error, "revoking credentials without the replica that owns their account");
-            Ok(None)
-        }
+    match owners::open(&**replicas, SERVICE, &account, &note, Ipv4Addr::UNSPECIFIED.into()).await? {
+        Some(stream) => read_report(stream).await.map(Some),
+        None => Ok(None),
     }
 }
 
@@ -100,4 +111,28 @@ async fn revoke_here(gateway: &Gateway, owner: &Did, member: &Did) -> Result<Rep
         }
     }
     Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_revocation_without_the_owning_replica_runs_here_and_then_fails() {
+        let owner: Did = "did:web:owner.test".parse().unwrap();
+        for (delegated, runs_here, must_be_repeated) in [
+            (Ok(Some(Report::default())), false, false),
+            (Ok(None), true, false),
+            (Err(BoxError::from("no response")), true, true),
+        ] {
+            let mut has_run = false;
+            let local = async {
+                has_run = true;
+                Ok(Report::default())
+            };
+            let error = complete(&owner, delegated, local).await.err();
+            assert_eq!(has_run, runs_here);
+            assert_eq!(error.is_some_and(|error| error.message.ends_with("try again")), must_be_repeated);
+        }
+    }
 }
