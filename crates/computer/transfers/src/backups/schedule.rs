@@ -58,7 +58,13 @@ pub(super) async fn run(backups: Arc<Backups>) -> Result<(), BoxError> {
     let _gauge = IntervalGauge::new(&backups, interval);
     loop {
         let lock = backups.operation_lock.lock().await;
-        let (status, now) = (backups.status().await?, Timestamp::now());
+        let mut status = backups.status().await?;
+        if status.record_clock(backups.target.config.retention)
+            && let Err(error) = status.save(&*backups.store).await
+        {
+            tracing::warn!(error = format!("{error:#}"), "cannot record the clock for the expiry of backups");
+        }
+        let now = Timestamp::now();
         backups.observer.status_changed.notify_one();
         let is_replaced = backups.succession.successor().await?.is_some();
         let scheduled = jobs.iter_mut().filter_map(|job| {

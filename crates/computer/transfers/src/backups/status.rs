@@ -72,6 +72,8 @@ pub(super) struct Status {
     pub(super) backward_step: SignedDuration,
     /// The clock during the window of the continuous backup.
     pub(super) clock_readings: Readings,
+    /// The clock during the lifetime of a temporary backup.
+    temporary_readings: Readings,
     /// The ID of the checkpoint with which this server has started its last timeline.
     pub(super) first_checkpoint: Option<String>,
     /// It is above the ID of the last backup if the clock was set back.
@@ -133,14 +135,17 @@ impl Status {
         now.checked_add(self.backward_step).unwrap_or(Timestamp::MAX)
     }
 
-    /// Returns the retention for a pruning that starts now. Its window has the moments of that much uptime.
+    /// Returns the retention for a pruning that starts now. Its periods reach back by that much uptime.
     pub(super) fn retention(&self, mut configured: Retention) -> Retention {
-        if let Some(window) = &mut configured.window
-            && let Some(now) = Reading::take()
-        {
-            *window = self.clock_readings.extend(*window, &now);
-        }
+        let Some(now) = Reading::take() else { return configured };
+        configured.window = configured.window.map(|window| self.clock_readings.extend(window, &now));
+        configured.temporary_lifetime = self.temporary_readings.extend(configured.temporary_lifetime, &now);
         configured
+    }
+
+    /// Adds a reading for the lifetime of temporary backups if one is due, and returns whether it did.
+    pub(super) fn record_clock(&mut self, configured: Retention) -> bool {
+        Reading::take().is_some_and(|now| self.temporary_readings.record(now, configured.temporary_lifetime))
     }
 
     /// Records the ID of the last backup, or of one that was taken before it.
@@ -173,5 +178,23 @@ impl Status {
         if !pruned.is_postponed {
             self.blocking = pruned.blocked_by;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use std::time::Duration;
+
+    #[test]
+    fn a_start_with_a_clock_that_is_ahead_expires_no_temporary_backup() {
+        let configured = Retention::default();
+        let true_time = Timestamp::now() - SignedDuration::from_hours(8760);
+        let reading = json!({"time": true_time, "bootTime": {"bootId": "earlier", "bootedAt": true_time}});
+        let mut status: Status = serde_json::from_value(json!({"temporaryReadings": [reading]})).unwrap();
+        assert!(status.record_clock(configured) && !status.record_clock(configured));
+        let lifetime = status.retention(configured).temporary_lifetime;
+        assert!(lifetime > Duration::from_hours(8760 + 23), "{lifetime:?}");
     }
 }

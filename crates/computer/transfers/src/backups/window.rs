@@ -1,4 +1,5 @@
-//! Measures the window of the continuous backup in the host's uptime, so that a wrong clock expires no moment.
+//! Measures the window of the continuous backup, and the lifetime of a temporary one, in the host's uptime, so that a wrong
+//! clock expires neither.
 //!
 //! The ID of a moment has the time that the clock showed. Readings of the clock, each with the [`BootTime`], tell which
 //! time it showed one window ago. The time between two boots is unknown, and does not count.

@@ -15,7 +15,7 @@ use super::index::{DAMAGED, Index};
 use super::lock::{Attempt, Lock, Mode, is_locked};
 use super::manifest::{Backup, EXPIRED, server_of, time_of};
 use super::pack::{self, PACKS, Pack, Packer};
-use super::retention::{Candidate, Retention, TEMPORARY_SECONDS, lacks_disk, last_good_backups, newest_restorable};
+use super::retention::{Candidate, Retention, lacks_disk, last_good_backups, newest_restorable};
 use super::timeline::expiry;
 use super::{KEY_ID_LENGTH, Session};
 use crate::archive::Record;
@@ -150,7 +150,7 @@ fn unneeded_backups(
     let (readable, now) = (session.list()?.backups, Timestamp::now());
     let is_temporary = |backup: &mut Backup| readable.iter().any(|info| info.id == backup.id && info.is_temporary);
     let mut temporary = Vec::from_iter(backups.extract_if(.., is_temporary));
-    temporary.retain(|backup| now.as_second() - backup.time.as_second() > TEMPORARY_SECONDS);
+    temporary.retain(|backup| retention.has_outlived(backup.time, now));
     let describe = |backup: &Backup| {
         let info = readable.iter().find(|info| info.id == backup.id);
         Candidate {

@@ -14,8 +14,6 @@ use std::time::Duration;
 use stored_files::{ClustersDirectory, Kind};
 
 const DAY_SECONDS: i64 = 86_400;
-/// The time for which a [temporary](BackupInfo::is_temporary) backup is kept.
-pub(super) const TEMPORARY_SECONDS: i64 = DAY_SECONDS;
 
 /// The backups to keep. A backup stays if any rule keeps it. An incomplete one displaces no complete one, and the
 /// newest one with all volumes of each cluster stays. Days, weeks and months are in UTC, and count only if they have a
@@ -34,6 +32,8 @@ pub struct Retention {
     pub grace_period: Duration,
     /// Turns the continuous backup on. Each moment can be restored for this long.
     pub window: Option<Duration>,
+    /// How long a [temporary](BackupInfo::is_temporary) backup stays, and a moment if there is no [`Self::window`].
+    pub temporary_lifetime: Duration,
     /// The size that the files of one account may add to the continuous backup in a day. Further changes are delayed.
     pub account_daily_bytes: Option<NonZeroU64>,
 }
@@ -47,6 +47,7 @@ impl Default for Retention {
             monthly: 0,
             grace_period: Duration::from_secs(DAY_SECONDS as u64),
             window: None,
+            temporary_lifetime: Duration::from_secs(DAY_SECONDS as u64),
             account_daily_bytes: None,
         }
     }
@@ -61,8 +62,10 @@ pub(super) struct Candidate {
 }
 
 impl Retention {
-    /// The default of [`Self::window`] for a continuous backup. It also applies to the moments of a former one.
-    pub(crate) const DEFAULT_WINDOW: Duration = Duration::from_secs(DAY_SECONDS as u64);
+    /// Whether [`Self::temporary_lifetime`] has passed since `time`.
+    pub(super) fn has_outlived(&self, time: Timestamp, now: Timestamp) -> bool {
+        now.checked_sub(self.temporary_lifetime).is_ok_and(|limit| time < limit)
+    }
 
     /// Returns the indices of the backups that expire. `backups` are ordered oldest first.
     pub(super) fn expired(&self, backups: &[Candidate], now: Timestamp) -> Vec<usize> {
@@ -209,6 +212,7 @@ mod tests {
         monthly: 0,
         grace_period: Duration::ZERO,
         window: None,
+        temporary_lifetime: Duration::ZERO,
         account_daily_bytes: None,
     };
 

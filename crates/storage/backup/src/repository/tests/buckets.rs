@@ -193,7 +193,7 @@ async fn a_full_repository_is_freed_of_only_what_the_operator_has_named() {
         let faults = Bucket::insert(&mut server, directory.path());
         let repository = &server.repository;
         let count = |name: &str| fs::read_dir(directory.path().join(name)).unwrap().count();
-        let retention = Retention { window: Some(Retention::DEFAULT_WINDOW), ..Retention::default() };
+        let retention = Retention { window: Some(Retention::default().temporary_lifetime), ..Retention::default() };
         let prune = || repository.prune_now(SERVER, retention, BTreeSet::new());
         let contents = [random_chunks(1), random_chunks(1), random_chunks(1)];
         server.write(0, &contents[0]).await;

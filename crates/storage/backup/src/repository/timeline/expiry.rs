@@ -43,7 +43,7 @@ pub(in crate::repository) fn unneeded_checkpoints(
 ) -> Result<Vec<String>> {
     let history = session.history()?;
     let now = Timestamp::now();
-    let start = now.checked_sub(retention.window.unwrap_or(Retention::DEFAULT_WINDOW)).unwrap_or(Timestamp::MIN);
+    let start = now.checked_sub(retention.window.unwrap_or(retention.temporary_lifetime)).unwrap_or(Timestamp::MIN);
     // An idle server that still follows its changes continues from its last moment, however old that is.
     let mut replacement = None;
     if retention.window.is_none() {
@@ -64,7 +64,7 @@ pub(in crate::repository) fn unneeded_checkpoints(
             oldest.get(timeline).is_none_or(|oldest| backup.id.as_str() < *oldest)
         } else {
             // The first checkpoint of a timeline has no moment for a short time, or for ever after a crash.
-            let is_old = now.checked_sub(Retention::DEFAULT_WINDOW).is_ok_and(|limit| backup.time < limit);
+            let is_old = retention.has_outlived(backup.time, now);
             is_old && readable_moment(session, backup)?.is_some_and(|moment| moment.server == server)
         };
         if is_unneeded {

@@ -53,6 +53,10 @@ fn a_backup_omits_the_volumes_of_a_cluster_that_is_restored_in_place_meanwhile()
         fixture.block_on(fixture.repository.create(fixture.source.clone().temporary(Some("app")), SERVER))?;
     fixture.prune(keep_last(1))?;
     assert_eq!(ids(&fixture.list()?.backups), ids([&complete, &temporary]));
+    let mut retention = keep_last(1);
+    retention.temporary_lifetime = Duration::ZERO;
+    fixture.prune(retention)?;
+    assert_eq!(ids(&fixture.list()?.backups), ids([&complete]));
     Ok(())
 }
 
