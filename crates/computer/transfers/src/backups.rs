@@ -6,6 +6,7 @@
 mod clock;
 mod continuous;
 mod current_state;
+pub(crate) mod disabled;
 mod findings;
 pub(crate) mod health;
 mod recovery;
@@ -477,7 +478,12 @@ enum Request {
 /// | `POST backups/prune` | `repository` and `deleted` |
 /// | `POST backups/secret/create?recipient=KEY`, `POST backups/secret/confirm?recipient=KEY` | `repository` |
 /// | `POST backups/delete?id=ID[&force=true]` | `repository` |
-pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> Result<Value, ApiError> {
+/// | `POST backups/disable` | Nothing. Only a server without a repository accepts it |
+pub(crate) async fn serve(
+    backups: Option<Arc<Backups>>,
+    store: &dyn Store,
+    info: &RequestInfo,
+) -> Result<Value, ApiError> {
     let secret = |step| Request::Secret { step, recipient: info.query("recipient").unwrap_or_default().to_owned() };
     let request = match (info.verb.as_str(), info.path.as_str()) {
         ("get", "/transfers/backups") => Request::List { lists_moments: info.query("moments") == Some("true") },
@@ -493,6 +499,15 @@ pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> 
             id: info.query("id").unwrap_or_default().to_owned(),
             is_forced: info.query("force") == Some("true"),
         },
+        ("post", "/transfers/backups/disable") => {
+            if backups.is_some() {
+                return Err(ApiError::bad_request(
+                    "the server has a backup repository; restart it without --backup-to first",
+                ));
+            }
+            disabled::disable(store).await.map_err(|error| ApiError::unavailable(format!("{error:#}")))?;
+            return Ok(json!({}));
+        }
         _ => return Err(ApiError::no_such_path()),
     };
     let unconfigured = || ApiError::bad_request("the server has no backup repository; start it with --backup-to");

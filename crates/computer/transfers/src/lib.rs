@@ -156,8 +156,9 @@ pub async fn start(config: &Settings<'_>, sources: Sources<'_>, tasks: &mut Task
     transfers.operations.register_check(checks);
     server.serve_transfers(Arc::new(transfers.clone()));
     missing_files::register_check(&transfers.inventory, checks);
-    if let Some(backups) = &transfers.backups {
-        backups.register_check(checks);
+    match &transfers.backups {
+        Some(backups) => backups.register_check(checks),
+        None => backups::disabled::register_check(storage.store.clone(), checks),
     }
     Ok(transfers)
 }

@@ -118,7 +118,7 @@ impl ConnectHandler for Transfers {
                 json_response(&json!(self.needed_imported_images().await.map_err(ApiError::internal)?))
             }
             (_, path) if path.starts_with("/transfers/backups") => {
-                json_response(&crate::backups::serve(self.backups.clone(), info).await?)
+                json_response(&crate::backups::serve(self.backups.clone(), &**self.registry.store(), info).await?)
             }
             (_, path) if path.starts_with("/transfers/missing-files") => {
                 json_response(&crate::missing_files::serve(&self.inventory, info).await?)

@@ -154,6 +154,8 @@ pub(crate) enum BackupCommand {
     Usage,
     /// Use this server again after a restored one has replaced it. The other one then stops its backups and its renting
     Promote,
+    /// Confirm that a server that has had backups is meant to run without --backup-to, so that `doctor` passes again
+    Disable,
     /// Free the space of deleted, expired and failed backups now, even in a full repository. A running restore may fail
     Prune,
     /// Delete a backup from the repository. Its space is freed by `prune`, or by the first backup after a day

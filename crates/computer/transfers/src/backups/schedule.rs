@@ -59,10 +59,11 @@ pub(super) async fn run(backups: Arc<Backups>) -> Result<(), BoxError> {
     loop {
         let lock = backups.operation_lock.lock().await;
         let mut status = backups.status().await?;
-        if status.record_clock(backups.target.config.retention)
+        let was_disabled = std::mem::take(&mut status.is_disabled);
+        if (status.record_clock(backups.target.config.retention) || was_disabled)
             && let Err(error) = status.save(&*backups.store).await
         {
-            tracing::warn!(error = format!("{error:#}"), "cannot record the clock for the expiry of backups");
+            tracing::warn!(error = format!("{error:#}"), "cannot update the status of the backups");
         }
         let now = Timestamp::now();
         backups.observer.status_changed.notify_one();

@@ -86,6 +86,8 @@ pub(super) struct Status {
     pub(super) repair: Option<Operation>,
     /// The IDs of the damaged backups that keep packs from being deleted.
     pub(super) blocking: Vec<String>,
+    /// Whether the operator has confirmed that the server has no repository any more.
+    pub(super) is_disabled: bool,
     /// The error of each operation whose last run failed.
     pub(super) errors: BTreeMap<Operation, String>,
 }
@@ -95,13 +97,18 @@ impl Status {
     pub(super) async fn load(store: &dyn Store, repository: &str) -> Result<Self> {
         let empty = |server| Self { server, repository: repository.to_owned(), ..Self::default() };
         loop {
-            if let Some(entry) = store.get(STATUS_KEY.as_bytes(), None).await? {
-                let status: Self = serde_json::from_slice(&entry.value).context("invalid status of the backups")?;
+            if let Some(status) = Self::read(store).await? {
                 return Ok(if status.repository == repository { status } else { empty(status.server) });
             }
             // If another replica is first, the next read returns its ID.
             empty(new_server_id()).write(store, Some(Condition::Absent)).await?;
         }
+    }
+
+    /// Reads the status as it is stored, whatever its repository.
+    pub(super) async fn read(store: &dyn Store) -> Result<Option<Self>> {
+        let Some(entry) = store.get(STATUS_KEY.as_bytes(), None).await? else { return Ok(None) };
+        serde_json::from_slice(&entry.value).map(Some).context("invalid status of the backups")
     }
 
     /// Returns the status of the same server in a new repository at the same location.

@@ -47,6 +47,11 @@ pub async fn record_predecessor(
     put(store, PREDECESSOR_KEY, serde_json::to_string(&predecessor)?, None).await
 }
 
+/// Whether this server was restored in place of one that had a repository.
+pub(super) async fn has_predecessor(store: &dyn Store) -> Result<bool> {
+    Ok(read(store, PREDECESSOR_KEY).await?.is_some())
+}
+
 pub(super) fn describe_replacement(successor: &str) -> String {
     format!(
         "server {successor} has replaced this one, so it takes no backups, and neither creates nor deletes cloud VMs \

@@ -62,6 +62,12 @@ pub(super) async fn run(paths: &Paths, output: Format, command: BackupCommand) -
             };
             output.print(&response, text).map(|()| ExitCode::SUCCESS)
         }
+        BackupCommand::Disable => {
+            let response = call(paths, "disabling the backups", Method::POST, "backups/disable", &[]).await?;
+            let text =
+                || "this server takes no backups until it gets --backup-to; its earlier ones are kept".to_owned();
+            output.print(&response, text).map(|()| ExitCode::SUCCESS)
+        }
         BackupCommand::Prune => {
             let response = call(paths, "pruning the repository", Method::POST, "backups/prune", &[]).await?;
             let count = response["deleted"].as_array().map_or(0, Vec::len);

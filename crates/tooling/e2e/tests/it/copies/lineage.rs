@@ -90,3 +90,36 @@ fn a_server_refuses_an_unfinished_restore() -> Result<()> {
     ensure!(!state.join("store").exists(), "the server has created a store");
     env.discard()
 }
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_server_that_has_had_backups_fails_its_check_without_them_until_they_are_disabled() -> Result<()> {
+        let directory = crate::copies::restores::BackupDirectory::new()?;
+        let flag = directory.flag();
+        let fails = |env: &TestEnv| {
+            let report: serde_json::Value =
+                serde_json::from_str(&env.root_kubectl().output(&["get", "--raw", "/doctor"])?)?;
+            let mut findings = report["findings"].as_array().into_iter().flatten();
+            anyhow::Ok(findings.any(|finding| finding["check"] == "backups" && finding["severity"] == "error"))
+        };
+        let mut env = TestEnv::simulated(&[])?;
+        ensure!(!fails(&env)?);
+        // A confirmation ends when the server gets a repository again.
+        for _ in 0..2 {
+            env.stop()?;
+            env.set_flags(&[&flag]);
+            env.start()?;
+            crate::copies::restores::back_up(&env)?;
+            expect_error(env.run(&["admin", "backup", "disable"]), "without --backup-to first")?;
+            env.stop()?;
+            env.set_flags(&[]);
+            env.start()?;
+            ensure!(fails(&env)?);
+            env.run(&["admin", "backup", "disable"])?;
+            ensure!(!fails(&env)?);
+        }
+        env.teardown()
+    }
+}
