@@ -67,6 +67,20 @@ impl ClusterBackup {
         let index = newest_first.iter().position(|backup| !backup.undoes_restore).unwrap_or(0);
         newest_first.into_iter().nth(index)
     }
+
+    /// Returns the refusal of a restore that names no backup, if the server keeps several deleted clusters with its name.
+    pub fn describe_ambiguity(listed: &[Self]) -> Option<String> {
+        let deleted: Vec<&Self> = listed.iter().filter(|backup| backup.kept_until.is_some()).collect();
+        let [first, _, ..] = deleted[..] else { return None };
+        let describe = |backup: &&Self| format!("--backup {} (deleted at {:.0})", backup.id, backup.created_at);
+        let choices: Vec<String> = deleted.iter().map(describe).collect();
+        Some(format!(
+            "the server keeps {} deleted clusters named {:?}; pass {}",
+            deleted.len(),
+            first.cluster,
+            choices.join(" or ")
+        ))
+    }
 }
 
 /// The result of a restore in place.

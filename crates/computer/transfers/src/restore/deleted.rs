@@ -84,6 +84,9 @@ impl Transfers {
         let mut id = request.backup.clone();
         if id.is_none() && !self.kept.list(selection).await?.is_empty() {
             let listed = self.cluster_backups(requester, selection).await?;
+            if let Some(message) = ClusterBackup::describe_ambiguity(&listed) {
+                return Err(ApiError::new(409, "Conflict", message));
+            }
             id = ClusterBackup::default_source(listed).map(|backup| backup.id);
         }
         let Some(id) = id.filter(|id| id.starts_with(ID_PREFIX)) else { return Ok(None) };

@@ -206,6 +206,9 @@ pub(crate) async fn restore_from_backup(
             parameters.extend(at.as_deref().map(|time| ("at", time)));
             let listed = client.cluster_backups(&parameters).await?;
             let deleted = listed.iter().find(|backup| backup.kept_until.is_some()).cloned();
+            if let Some(message) = ClusterBackup::describe_ambiguity(&listed) {
+                anyhow::bail!("{}", printable(&message));
+            }
             let newest = ClusterBackup::default_source(listed);
             let missing = || format!("no backup has a cluster {source:?}; `{PROGRAM} cluster backups` lists them");
             let newest = newest.with_context(missing)?;

@@ -142,7 +142,7 @@ fn an_account_is_charged_for_a_deleted_cluster_until_it_is_purged() -> Result<()
 }
 
 #[test]
-fn a_purge_does_not_choose_between_two_deleted_clusters_with_one_name() -> Result<()> {
+fn neither_a_purge_nor_a_restore_chooses_between_two_deleted_clusters_with_one_name() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
     for _ in 0..2 {
         create(&env, "shop", &[], "16Mi")?;
@@ -150,6 +150,9 @@ fn a_purge_does_not_choose_between_two_deleted_clusters_with_one_name() -> Resul
     }
     expect_error(env.run(&["cluster", "purge", "shop"]), "keeps 2 deleted clusters")?;
     let listed = run_json(&env, &["cluster", "backups", "shop"])?;
+    for index in 0..2 {
+        expect_error(env.run(&["cluster", "restore", "shop"]), &format!("--backup {}", string(&listed[index]["id"])?))?;
+    }
     env.run(&["cluster", "purge", "shop", "--backup", &string(&listed[0]["id"])?])?;
     assert_eq!(run_json(&env, &["cluster", "backups", "shop"])?[0]["id"], listed[1]["id"]);
     env.teardown()
