@@ -79,8 +79,8 @@ fn the_server_calls_no_outside_webhook_or_vault_for_a_copy() -> Result<()> {
 #[test]
 fn a_drill_copy_blocks_each_cluster_until_it_is_opened() -> Result<()> {
     let env = e2e::TestEnv::simulated(&[])?;
-    env.cluster("shop", &[])?;
-    env.run(&["cluster", "fork", "shop", "staging", "--outbound=allow"])?;
+    env.cluster("shop", &[])?.run_ok(&["create", "cronjob", "mail", "--image", IMAGE, "--schedule=@yearly"])?;
+    env.run(&["cluster", "fork", "shop", "staging", "--outbound=allow", "--cronjobs=run", "--stopped"])?;
     let backup = env.directory().join("server.backup").display().to_string();
     env.run(&["admin", "backup", &backup])?;
     let key = env.directory().join("state/encryption.key");
@@ -94,6 +94,12 @@ fn a_drill_copy_blocks_each_cluster_until_it_is_opened() -> Result<()> {
 
     drill.start()?;
     ensure!(is_blocked(&drill, "shop")? && is_blocked(&drill, "staging")?);
+    drill.run(&["cluster", "start", "staging"])?;
+    for name in ["shop", "staging"] {
+        assert_eq!(drill.kubectl(name)?.get("cronjob/mail")?["spec"]["suspend"], true, "{name}");
+    }
+    let shop = drill.root_kubectl().get("cluster/shop")?;
+    assert_eq!(shop["metadata"]["annotations"][api::access::MODE_ANNOTATION], "private");
     drill.run(&["cluster", "update", "staging", "--outbound=allow"])?;
     drill.stop()?;
     drill.start()?;
