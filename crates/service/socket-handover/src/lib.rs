@@ -6,6 +6,7 @@
 
 pub mod message;
 pub mod successor;
+pub mod unix;
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::net::{Shutdown, SocketAddrUnix};
