@@ -116,6 +116,9 @@ impl Auditor {
 
     /// Starts auditing a request. Returns `None` if its audit level is `None`.
     pub(crate) async fn begin(&self, audit_request: &AuditRequest<'_>) -> Option<AuditRecord> {
+        if matches!(&*self.sink, Sink::WriteLog(log) if !log.is_started()) {
+            return None;
+        }
         let attributes = Attributes::from_request(audit_request.info);
         let decision = self.policy.decide(audit_request.user, &attributes);
         if decision.level == Level::None {

@@ -10,6 +10,7 @@ use runtime::{Rate, RateLimiter};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 pub(super) const POLICY: &str = include_str!("default-policy.yaml");
@@ -45,9 +46,15 @@ impl WriteLogOptions {
     }
 }
 
-/// The two files of a write log. See [`ServerBuilder::write_log`](crate::ServerBuilder::write_log).
-#[derive(Debug)]
+/// A write log. Clones share the same files. See [`ServerBuilder::write_log`](crate::ServerBuilder::write_log).
+#[derive(Clone, Debug)]
 pub struct WriteLog {
+    options: WriteLogOptions,
+    files: Arc<OnceLock<Files>>,
+}
+
+#[derive(Debug)]
+struct Files {
     main: Log,
     overflow: Log,
     /// A token bucket of bytes for each account.
@@ -55,11 +62,56 @@ pub struct WriteLog {
 }
 
 impl WriteLog {
-    /// Opens the files. On a full disk, they are created when there is space again.
+    /// Creates a log that has no files and records nothing until [`start`](Self::start).
+    pub fn new(options: WriteLogOptions) -> Self {
+        Self { options, files: Arc::default() }
+    }
+
+    /// Creates a log and starts it.
+    ///
+    /// # Errors
+    /// Those of [`start`](Self::start).
+    pub fn open(options: &WriteLogOptions) -> Result<Self, Error> {
+        let log = Self::new(options.clone());
+        log.start()?;
+        Ok(log)
+    }
+
+    /// Opens the files, unless they are open. On a full disk, they are created when there is space again.
     ///
     /// # Errors
     /// If the directory or a file cannot be opened for another reason.
-    pub fn open(options: &WriteLogOptions) -> Result<Self, Error> {
+    pub fn start(&self) -> Result<(), Error> {
+        if !self.is_started() {
+            let files = Files::open(&self.options)?;
+            self.files.get_or_init(|| files);
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        self.files.get().is_some()
+    }
+
+    /// Queues a line without waiting. `account` is `None` for an unauthenticated client.
+    pub(super) fn write(&self, account: Option<&str>, line: Vec<u8>) {
+        let Some(files) = self.files.get() else { return };
+        let bytes = u32::try_from(line.len()).unwrap_or(u32::MAX);
+        let is_allowed =
+            account.is_some_and(|account| files.allowances.try_take(account.to_owned(), bytes, Instant::now()));
+        let log = if is_allowed { &files.main } else { &files.overflow };
+        log.try_write(line);
+    }
+
+    pub(super) async fn flush(&self) {
+        if let Some(files) = self.files.get() {
+            tokio::join!(files.main.flush(), files.overflow.flush());
+        }
+    }
+}
+
+impl Files {
+    fn open(options: &WriteLogOptions) -> Result<Self, Error> {
         let open = |name: &str, max_backups: usize| {
             let path = options.directory.join(name);
             let log_options =
@@ -77,19 +129,6 @@ impl WriteLog {
             overflow: open(OVERFLOW_FILE, options.max_backups.min(1))?,
             allowances: RateLimiter::new(Rate::new(time_per_byte, options.account_burst_bytes), usize::MAX),
         })
-    }
-
-    /// Queues a line without waiting. `account` is `None` for an unauthenticated client.
-    pub(super) fn write(&self, account: Option<&str>, line: Vec<u8>) {
-        let bytes = u32::try_from(line.len()).unwrap_or(u32::MAX);
-        let is_allowed =
-            account.is_some_and(|account| self.allowances.try_take(account.to_owned(), bytes, Instant::now()));
-        let log = if is_allowed { &self.main } else { &self.overflow };
-        log.try_write(line);
-    }
-
-    pub(super) async fn flush(&self) {
-        tokio::join!(self.main.flush(), self.overflow.flush());
     }
 }
 
