@@ -104,10 +104,10 @@ spec:
               description: "The settings that only the flags can change."
               properties:
                 gatewayListen:
-                  description: "The address of the public API and web console (--gateway-listen). Without it, they are disabled."
+                  description: "The address of the public API and web console (--gateway-listen)."
                   type: string
                 ingressListen:
-                  description: "The addresses of the Ingress proxy (--ingress-listen). Without any, it is disabled."
+                  description: "The addresses of the Ingress proxy (--ingress-listen)."
                   items:
                     type: string
                   type: array

@@ -65,6 +65,7 @@ pub struct OwnerWebhooks {
     client: WebhookClient,
     /// Empty until the gateway has started.
     authors: OnceLock<WebhookAuthors>,
+    is_drill: bool,
     /// By account ID. An account has an entry for a day after its last notification.
     outboxes: Mutex<BTreeMap<String, Outbox>>,
     shutdown: Shutdown,
@@ -84,17 +85,20 @@ pub struct Dependencies<'a> {
     pub http: HttpOptions,
     /// The pause between checks for lost sign-ins and deleted accounts.
     pub sweep_interval: Duration,
+    /// Whether the server is a drill copy, whose events the owners would take for those of the original.
+    pub is_drill: bool,
 }
 
 /// Starts to watch for crashes, full volumes and lost sign-ins.
 pub fn start(dependencies: Dependencies<'_>, informers: &Informers, tasks: &mut TaskSet) -> Arc<OwnerWebhooks> {
-    let Dependencies { server, vault, ownership, renting, http, sweep_interval } = dependencies;
+    let Dependencies { server, vault, ownership, renting, http, sweep_interval, is_drill } = dependencies;
     let webhooks = Arc::new(OwnerWebhooks {
         vault,
         accounts: server.accounts(),
         owned_accounts: OwnedAccounts::new(informers),
         client: WebhookClient::new(http),
         authors: OnceLock::new(),
+        is_drill,
         outboxes: Mutex::default(),
         shutdown: tasks.shutdown().clone(),
     });
@@ -118,6 +122,9 @@ fn vault_path(account: &str) -> String {
 impl OwnerWebhooks {
     /// Queues a notification for an account ID, unless it is a duplicate or exceeds the rate limit. It does not block.
     pub fn notify(self: &Arc<Self>, account: &str, notification: Notification) {
+        if self.is_drill {
+            return;
+        }
         let needs_task = self.outboxes.lock().entry(account.to_owned()).or_default().push(notification, Instant::now());
         if needs_task {
             let webhooks = self.clone();

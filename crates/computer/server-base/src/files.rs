@@ -4,7 +4,7 @@ use anyhow::Result;
 use std::io::{self, ErrorKind};
 
 pub use gateway_protocol::files::{
-    ADDRESS, ADMIN_KUBECONFIG, DRAIN_REQUEST, GATEWAY_URL, REPLICAS, STATUS_URL, private_directory,
+    ADDRESS, ADMIN_KUBECONFIG, DRAIN_REQUEST, GATEWAY_SOCKET, GATEWAY_URL, REPLICAS, STATUS_URL, private_directory,
 };
 
 /// Only logs the error of a full disk. The server keeps serving, because the operator may need the API to free space.

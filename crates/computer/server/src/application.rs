@@ -22,13 +22,13 @@ impl Config {
     pub fn roots(&self) -> Vec<Root> {
         let profile = GatewayProfile {
             listen: self.api.listen.map(|address| address.to_string()),
-            gateway_listen: self.gateway.as_ref().map(|gateway| gateway.listen.to_string()),
-            ingress_listen: self.ingress.iter().flat_map(|ingress| &ingress.listen).map(ToString::to_string).collect(),
+            gateway_listen: Some(self.gateway.listen.to_string()),
+            ingress_listen: self.ingress.listen.iter().map(ToString::to_string).collect(),
             link: self.link.is_some(),
         };
         let mut roots = vec![Root::Gateway(GatewaySpec {
             profile,
-            sign_in: self.gateway.as_ref().map(|gateway| gateway.sign_in.clone()),
+            sign_in: Some(self.gateway.sign_in.clone()),
             account_limits: Some(self.api.account_limits),
             scaling: Some(self.clusters.scaling),
             ..GatewaySpec::default()

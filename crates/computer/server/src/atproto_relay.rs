@@ -37,7 +37,7 @@ pub(crate) struct AtprotoRelay {
 impl AtprotoRelay {
     /// Returns `None` if the server runs no such relay. Otherwise, registers its check.
     pub(crate) fn new(config: &Config, checks: &Checks) -> Option<Self> {
-        let gateway = config.gateway.as_ref()?;
+        let gateway = &config.gateway;
         let url = config.own_atproto_relay()?.clone();
         let mut options = RelayOptions::default();
         options.allowed_hosts.clone_from(&config.atproto_relay_hosts);

@@ -1,4 +1,4 @@
-//! Chooses the audit log: the one that the operator's policy defines, or else a gateway's default log.
+//! Chooses the audit log: the one that the operator's policy defines, or else the default log.
 
 use crate::config::Config;
 use anyhow::{Context, Result};
@@ -7,16 +7,26 @@ use apiserver::audit::{self, WriteLog, WriteLogOptions};
 /// The default log's directory in the state directory. Replicas do not share it.
 const DIRECTORY: &str = "audit";
 
-/// Opens the default log, if this server keeps one.
-pub(super) fn open_default(config: &Config) -> Result<Option<WriteLog>> {
+/// Returns the default log, unless the flags replace or disable it. It starts when the server is set up for other
+/// people, or admits an account.
+pub(super) fn default_log(config: &Config) -> Result<Option<WriteLog>> {
     let settings = &config.api.audit;
-    if config.gateway.is_none() || !settings.default_log || settings.policy_and_log.is_some() {
+    if !settings.default_log || settings.policy_and_log.is_some() {
         return Ok(None);
     }
     let mut options = WriteLogOptions::new(config.state_dir.join(DIRECTORY));
     options.max_bytes = settings.max_bytes;
     options.max_backups = settings.max_backups;
-    WriteLog::open(&options).map(Some).context("cannot keep the audit log; fix its directory, or pass --no-audit-log")
+    let log = WriteLog::new(options);
+    if config.is_shared() {
+        start(&log)?;
+    }
+    Ok(Some(log))
+}
+
+/// Starts the default log, unless it has started.
+pub(super) fn start(log: &WriteLog) -> Result<()> {
+    log.start().context("cannot keep the audit log; fix its directory, or pass --no-audit-log")
 }
 
 /// Adds an account's request to the gateway to the API server's log.

@@ -33,10 +33,13 @@ use server_base::Providers;
 use server_base::log::LogConfig;
 use server_base::machines::MachineConfig;
 use server_base::stores::StorageConfig;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 use transfers::backups::BackupConfig;
+
+/// The default address of the gateway and of the Ingress proxy. Each gets its port of the last run, or else a free one.
+pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// The configuration of the control plane. A component whose part is `None` does not run.
 ///
@@ -84,9 +87,9 @@ pub struct Config {
     /// The relays in this process.
     pub relays: RelayConfig,
     /// The proxy for Ingresses and LoadBalancer Services.
-    pub ingress: Option<IngressConfig>,
+    pub ingress: IngressConfig,
     /// The public API and web console.
-    pub gateway: Option<GatewayConfig>,
+    pub gateway: GatewayConfig,
     /// Renting from the compute market.
     pub renting: RentingConfig,
     /// The SSH gateway.

@@ -1,7 +1,7 @@
-//! Validates the gateway's configuration, binds its socket and starts it.
+//! Validates the gateway's configuration, binds its sockets and starts it.
 //!
 //! The gateway is the public API and web console through which users manage their clusters. It has its own port,
-//! or a part of a shared one.
+//! or a part of a shared one. The commands on this host reach it through a Unix socket in the state directory.
 //!
 //! Startup has two steps. `bind` runs before the API server starts, because that server's certificate needs the public
 //! host name. `start` runs once the API server is up.
@@ -29,12 +29,26 @@ use server_base::files::{self, tolerate_full_disk};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 use transport::tcp::Listener;
 
-/// A gateway whose socket is bound.
+/// The operator's Unix socket. `None` if the disk had no room for its file.
+pub(super) type OperatorSocket = Option<Arc<UnixListener>>;
+
+/// Binds the operator's socket. The state directory must be locked. A command that connects before the gateway has
+/// started waits for it.
+pub(super) fn bind_socket(state_dir: &Path) -> Result<OperatorSocket> {
+    let context = || format!("cannot listen on {}", state_dir.join(files::GATEWAY_SOCKET).display());
+    match socket_handover::unix::bind_private(state_dir, files::GATEWAY_SOCKET).with_context(context) {
+        Ok(socket) => Ok(Some(Arc::new(socket))),
+        Err(error) => tolerate_full_disk(Err(error)).map(|()| None),
+    }
+}
+
+/// A gateway whose sockets are bound.
 pub(super) struct BoundGateway {
     listener: Listener,
+    socket: OperatorSocket,
     /// Whether the gateway serves HTTPS, and not plain HTTP on loopback or to a proxy.
     terminates_tls: bool,
     ssh: Option<BoundSshGateway>,
@@ -49,9 +63,14 @@ impl BoundGateway {
         gateway::registry_hosts(&self.options().public_url)
     }
 
-    /// Binds the sockets of the gateway and the SSH gateway. Returns `None` if the gateway is disabled.
-    pub(super) fn bind(config: &Config, ports: &SharedPorts, api_address: SocketAddr) -> Result<Option<Self>> {
-        let Some(gateway) = &config.gateway else { return Ok(None) };
+    /// Binds the ports of the gateway and the SSH gateway.
+    pub(super) fn bind(
+        config: &Config,
+        ports: &SharedPorts,
+        socket: OperatorSocket,
+        api_address: SocketAddr,
+    ) -> Result<Self> {
+        let gateway = &config.gateway;
         let last_url = std::fs::read_to_string(config.state_dir.join(files::GATEWAY_URL));
         let last_port = last_url.ok().and_then(|url| Url::parse(url.trim()).ok()?.port());
         let shared = ports.open(Service::Gateway, gateway.listen);
@@ -69,7 +88,7 @@ impl BoundGateway {
         }
         let api_url = resolve_api_url(gateway, api_address)?;
         let ssh = config.ssh.as_ref().map(|ssh| BoundSshGateway::bind(ssh, &config.state_dir)).transpose()?;
-        Ok(Some(Self { listener, terminates_tls, ssh, options, api_url }))
+        Ok(Self { listener, socket, terminates_tls, ssh, options, api_url })
     }
 
     /// The gateway's settings, without the services that [`start`](Self::start) adds.
@@ -101,18 +120,12 @@ impl BoundGateway {
         informers: &Informers,
         market: Option<Market>,
         endpoint: Option<links::Endpoint>,
-        webhooks: Option<Arc<OwnerWebhooks>>,
+        webhooks: Arc<OwnerWebhooks>,
         tasks: &mut TaskSet,
-    ) -> Result<Option<gateway::Admission>> {
-        let Self { listener, terminates_tls, ssh, mut options, api_url } = self;
+    ) -> Result<gateway::Admission> {
+        let Self { listener, socket, terminates_tls, ssh, mut options, api_url } = self;
         let (server, state_dir) = (&core.api.server, &core.config.state_dir);
-        let Some(component) = core.application.component(names::GATEWAY) else { return Ok(None) };
-        if core.config.gateway.as_ref().is_some_and(GatewayConfig::admits_nobody) && !core.config.issuers.has_rules() {
-            tracing::warn!(
-                "no account can sign in unless spec.signIn of the Gateway admits it; pass --allow-account, \
-                 --allow-vouched-by, --allow-anyone or --issuers-file"
-            );
-        }
+        let component = core.application.component(names::GATEWAY).expect("a Gateway has this Component");
         component.report_address(names::GATEWAY, listener.local_addr()?);
         let vault = component.vault(core.storage.vault.clone());
         let control_plane = Arc::new(LocalControlPlane {
@@ -132,6 +145,7 @@ impl BoundGateway {
         };
         // `gateway::Options` is non-exhaustive, so its services cannot be set in a struct expression.
         options.certificates = core.certificates.clone().filter(|_| terminates_tls);
+        options.is_shared = core.config.is_shared();
         options.issuers = core.config.issuers.clone();
         options.operator_info = core.config.operator_info.clone();
         options.atproto_relay = core.atproto_relay.as_ref().map(|relay| relay.router.subscribe());
@@ -141,17 +155,19 @@ impl BoundGateway {
         options.transfers = Some(Arc::new(core.transfers.clone()));
         options.secrets = Some(Arc::new(core.api.secrets.clone()));
         options.registries = Some(crate::registries::start(core, gateway::registry_hosts(&options.public_url), tasks));
-        options.webhooks = webhooks.map(|webhooks| webhooks as Arc<dyn gateway::Webhooks>);
+        options.webhooks = Some(webhooks);
         options.renting = market.map(|market| market.gateway_service);
         options.ssh = ssh.as_ref().map(|ssh| ssh.key_routes.clone());
         let url = origin(&options.public_url);
-        let admission =
-            gateway::start(listener, control_plane, vault, options, tasks).await.context("cannot start the gateway")?;
+        let admission = gateway::start(listener, socket, control_plane, vault, options, tasks)
+            .await
+            .context("cannot start the gateway")?;
         if let Some(ssh) = ssh {
             ssh.start(core, admission.clone(), tasks)?;
         }
         tolerate_full_disk(AtomicFile::new(state_dir.join(files::GATEWAY_URL)).write_if_changed(format!("{url}\n")))?;
-        Ok(Some(admission))
+        tracing::info!("the web console is at {url}; run `socialweb-computer console` to sign in");
+        Ok(admission)
     }
 }
 

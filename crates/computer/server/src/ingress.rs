@@ -39,8 +39,8 @@ const DOMAINS_CHECK: &str = "tenant-domains";
 
 /// The results that the cluster controllers need.
 pub(super) struct Ingress {
-    /// The URL template for Ingresses, if the proxy runs.
-    pub(super) url: Option<String>,
+    /// The URL template for Ingresses.
+    pub(super) url: String,
     /// The listener through which the gateway can request those URLs.
     pub(super) listener: Option<IngressListener>,
     /// The connections that keep clusters awake.
@@ -49,7 +49,7 @@ pub(super) struct Ingress {
     pub(super) visitors: Arc<Visitors>,
 }
 
-/// Records the traffic of the nodes' tunnels, and starts the proxy if it is enabled.
+/// Records the traffic of the nodes' tunnels, and starts the proxy.
 pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> Result<Ingress> {
     let (tunnels, traffic) = (core.api.tunnels.clone(), Traffic::default());
     let tunnel_traffic = traffic.clone();
@@ -57,15 +57,14 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
     let read_traffic = traffic.clone();
     tunnels.observe_reads(move |cluster, node| read_traffic.begin_read(cluster, node));
     let takedowns = crate::takedowns::start(core, informers, tasks);
-    let visitors = Visitors::new(core.storage.vault.clone(), core.config.gateway.is_some());
-    let (Some(config), Some(component)) = (&core.config.ingress, core.application.component(names::INGRESS)) else {
-        return Ok(Ingress { url: None, listener: None, traffic, visitors });
-    };
+    let visitors = Visitors::new(core.storage.vault.clone());
+    let config = &core.config.ingress;
+    let component = core.application.component(names::INGRESS).expect("a Gateway has this Component");
     let exposures = component.listeners();
     let (_, first_address) = exposures.first().context("the ingress Component has no Exposure")?;
 
     // Browsers send cookies to every port of a host, so no cluster may serve the web console's host.
-    let console_host = core.config.gateway.as_ref().and_then(|gateway| gateway.public_url.as_ref()?.host_str());
+    let console_host = core.config.gateway.public_url.as_ref().and_then(|url| url.host_str());
     let configured = config.options.clone();
     let open_files = server_base::file_limit::soft_limit();
     let options = ingress::Options {
@@ -128,7 +127,7 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
         builder = builder.replicas(owners, Arc::new(StoredReservations(core.storage.store.clone())));
     }
     reserve_server_names(builder, &core.config).start(listeners, clusters, &core.api.client, informers, tasks);
-    Ok(Ingress { url: Some(url), listener, traffic, visitors })
+    Ok(Ingress { url, listener, traffic, visitors })
 }
 
 /// Checks that the server can look up the TXT records of tenants' domains.
@@ -145,9 +144,8 @@ async fn check_resolver(tenant_domains: TenantDomains, ingress_domain: String) -
 
 /// Reserves the names that the server itself serves over HTTPS, to which the proxy then redirects plain HTTP.
 fn reserve_server_names(mut builder: ingress::Builder, config: &Config) -> ingress::Builder {
-    let gateway = config.gateway.as_ref();
-    let console = gateway.and_then(|gateway| gateway.public_url.as_ref());
-    let api = gateway.and_then(|gateway| gateway.public_api_url.as_ref()).filter(|_| config.domain.is_some());
+    let console = config.gateway.public_url.as_ref();
+    let api = if config.domain.is_some() { config.gateway.public_api_url.as_ref() } else { None };
     for url in [console, api, config.relays.link.as_deref()].into_iter().flatten() {
         if let ("https", Some(host)) = (url.scheme(), url.host_str()) {
             builder = builder.server_host(host, url.port().unwrap_or(HTTPS_PORT));
@@ -166,10 +164,9 @@ fn reserve_server_names(mut builder: ingress::Builder, config: &Config) -> ingre
 /// Returns the endpoints on this host at which Pods may reach the Ingresses. The unspecified address stands for all of
 /// the host's addresses.
 pub(crate) fn public_endpoints(config: &Config) -> Vec<SocketAddrV4> {
-    let Some(ingress) = &config.ingress else { return Vec::new() };
+    let ingress = &config.ingress;
     // A Pod's connection comes from an address of this host. If that is trusted, the Pod could forge its headers.
-    let gateway_proxies = config.gateway.iter().flat_map(|gateway| &gateway.trusted_proxies);
-    let mut proxies = ingress.options.trusted_proxies.iter().chain(gateway_proxies);
+    let mut proxies = ingress.options.trusted_proxies.iter().chain(&config.gateway.trusted_proxies);
     let trusts_host = proxies.any(|proxy| !proxy.is_loopback() && address_guard::is_local((*proxy, HTTPS_PORT).into()));
     let direct = ingress.listen.iter().filter(|_| !trusts_host).filter_map(|address| {
         let ip = match address.ip().to_canonical() {

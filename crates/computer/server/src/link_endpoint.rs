@@ -20,7 +20,8 @@ pub(crate) async fn bind(config: &Config, key: SecretKey, options: links::Option
 
 /// Returns the host name and the local address of the link relay on the gateway's port.
 fn own_relay(config: &Config) -> Option<(&str, IpAddr)> {
-    let (gateway, relay) = config.gateway.as_ref().zip(config.relays.link.as_ref())?;
+    let gateway = &config.gateway;
+    let relay = config.relays.link.as_ref()?;
     // The URL has another port if a router forwards that one to the gateway.
     let has_gateway_port = relay.port_or_known_default() == Some(gateway.listen.port());
     if !has_gateway_port {

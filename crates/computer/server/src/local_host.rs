@@ -3,20 +3,11 @@
 use crate::config::Config;
 use anyhow::Result;
 use runtime::TaskSet;
-use server_base::machines::{default_node_size, require_confinement};
+use server_base::machines::default_node_size;
 use server_base::providers::NodeHost;
 use server_base::tasks::spawn_until_shutdown;
 use std::path::PathBuf;
 use std::sync::Arc;
-
-/// Fails if the server has a gateway and local nodes, and cannot confine them.
-pub(crate) fn check_confinement(config: &Config) -> Result<()> {
-    let runs_others_vms = config.gateway.is_some() && config.max_local_nodes > 0;
-    if !runs_others_vms || config.machines.allow_unconfined {
-        return Ok(());
-    }
-    require_confinement("gateway", "\n  - pass --max-local-nodes 0, so that this host runs no VMs")
-}
 
 /// The provider of the control plane's own nodes.
 pub(crate) struct LocalHost {

@@ -119,10 +119,13 @@ pub(crate) fn start(core: &Core, mut hosts: Vec<String>, tasks: &mut TaskSet) ->
     });
     // Replicas without volumes need not share the directory, so each of them cleans its own.
     let is_shared = core.config.volumes.max_cluster_bytes > 0;
+    let has_shared_gateway = core.config.is_shared();
+    let access = core.api.settings.gateway_access();
     let cleaned = registries.clone();
     server_base::tasks::spawn_until_shutdown(tasks, "registry cleanup", move || {
         let registries = cleaned.clone();
         let ownership = ownership.clone();
+        let access = access.clone();
         async move {
             loop {
                 tokio::time::sleep(CLEANUP_INTERVAL).await;
@@ -131,6 +134,11 @@ pub(crate) fn start(core: &Core, mut hosts: Vec<String>, tasks: &mut TaskSet) ->
                 }
                 let clusters_dir = registries.clusters_dir.clone();
                 for registry in runtime::spawn_blocking(move || Registry::all(&clusters_dir)).await?? {
+                    // Without its flags, the server does not know the host by which workloads name the accounts' images.
+                    let serves_accounts = has_shared_gateway || access.borrow().admits_accounts();
+                    if !serves_accounts && registry.account() != api::account::ROOT {
+                        continue;
+                    }
                     if let Err(error) = registries.clean(&registry).await {
                         tracing::warn!(account = registry.account(), %error, "cannot clean a registry");
                     }

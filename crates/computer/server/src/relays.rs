@@ -41,7 +41,8 @@ pub(super) fn start_forwarding(core: &Core, rentals: Option<Rentals>, tasks: &mu
 
 /// Returns no relay if the server has no replicas.
 fn shared_relays(core: &Core) -> Vec<SharedRelay> {
-    let (Some(owners), Some(gateway)) = (core.peers.owners(), &core.config.gateway) else { return Vec::new() };
+    let Some(owners) = core.peers.owners() else { return Vec::new() };
+    let gateway = &core.config.gateway;
     let relays = &core.config.relays;
     let link = relays.link.as_ref().map(|_| Service::LinkRelay);
     let ingress = relays.ingress.as_ref().map(|_| Service::IngressRelay);
@@ -57,8 +58,11 @@ pub(super) fn start(core: &Core, link: Option<&Link>, rentals: Option<Rentals>, 
         relay.start(core.storage.store.clone(), tasks);
     }
     let relays = &core.config.relays;
-    let Some(gateway) = core.config.gateway.as_ref().filter(|_| !relays.hosts().is_empty()) else { return Ok(()) };
-    let open = |service| core.ports.open(service, gateway.listen).context("the gateway's port is not shared");
+    if relays.hosts().is_empty() {
+        return Ok(());
+    }
+    let open =
+        |service| core.ports.open(service, core.config.gateway.listen).context("the gateway's port is not shared");
     let certificates: Arc<dyn CertificateSource> = Arc::new(RelayCertificates::load(core)?);
     let open_files = server_base::file_limit::soft_limit();
     if let Some(host) = relays.link_host() {

@@ -46,8 +46,6 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 
 const SHARED_VOLUMES: &str = "the replicas do not share their volumes. Mount one file system at `clusters` in every \
                               replica's state directory, or disable volumes on all of them with --max-cluster-storage 0";
-const SAME_INGRESS: &str = "pass --ingress-listen to all replicas or to none";
-const SAME_GATEWAY: &str = "pass --gateway-listen to all replicas or to none";
 const SAME_RENTING: &str = "enable renting (--market-relay, --market-bidder) on all replicas or on none";
 const SHARED_DISKS: &str = "replicas that rent nodes must share their disks. Mount one file system at `clusters` in \
                             every replica's state directory";
@@ -100,12 +98,6 @@ impl Replication {
         options.shared_flags = flags::shared(config);
         if config.volumes.max_cluster_bytes > 0 {
             options.shared_settings.insert(SHARED_VOLUMES.to_owned(), identity::volume_directory_id(state_dir)?);
-        }
-        if config.ingress.is_some() {
-            options.shared_settings.insert(SAME_INGRESS.to_owned(), String::new());
-        }
-        if config.gateway.is_some() {
-            options.shared_settings.insert(SAME_GATEWAY.to_owned(), String::new());
         }
         if config.renting.is_enabled() {
             options.shared_settings.insert(SAME_RENTING.to_owned(), String::new());

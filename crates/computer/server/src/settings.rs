@@ -8,9 +8,11 @@ pub(crate) mod replicas;
 pub(crate) mod ssh;
 
 use crate::config::Config;
+use crate::config::gateway::check_confinement;
 use anyhow::{Context, Result};
 use api::account::Resources;
 use apiserver::Server;
+use apiserver::audit::WriteLog;
 use apiserver::registry::Registry;
 use applications::{GatewaySpec, Root, Runtime, SignIn, names};
 use gateway::{AccessRules, SignInPolicy};
@@ -25,6 +27,8 @@ pub(crate) struct LiveSettings {
     cluster_defaults: watch::Sender<clusters::Defaults>,
     account_limits: watch::Sender<Resources>,
     reason_to_refuse_strangers: Option<String>,
+    confines_accounts: bool,
+    audit_log: Option<WriteLog>,
 }
 
 impl LiveSettings {
@@ -33,6 +37,7 @@ impl LiveSettings {
         config: &Config,
         application: &Runtime,
         server: &Server,
+        audit_log: Option<WriteLog>,
         tasks: &mut TaskSet,
     ) -> Result<Self> {
         let root = server_base::api_profile::root_client(server);
@@ -48,7 +53,15 @@ impl LiveSettings {
             }),
             account_limits: watch::Sender::new(account_limits),
             reason_to_refuse_strangers: config.reason_to_refuse_strangers(),
+            confines_accounts: config.confines_accounts(),
+            audit_log,
         };
+        // The clusters of the accounts that an earlier run has admitted would start their nodes without a sign-in.
+        for root in application.roots() {
+            if let Root::Gateway(GatewaySpec { sign_in: Some(sign_in), .. }) = root {
+                settings.prepare_for(&sign_in).context("spec.signIn of the Gateway admits accounts")?;
+            }
+        }
         let apply = {
             let (settings, application, registry) = (settings.clone(), application.clone(), server.registry());
             move || -> Result<(), BoxError> {
@@ -82,6 +95,17 @@ impl LiveSettings {
         self.account_limits.subscribe()
     }
 
+    /// If `sign_in` admits accounts, checks that this host confines their VMs, and starts the audit log.
+    fn prepare_for(&self, sign_in: &SignIn) -> Result<()> {
+        if !sign_in.admits_accounts() {
+            return Ok(());
+        }
+        if self.confines_accounts {
+            check_confinement()?;
+        }
+        self.audit_log.as_ref().map_or(Ok(()), crate::audit::start)
+    }
+
     /// Applies the other fields even if it refuses one.
     fn apply(&self, root: GatewaySpec, registry: &Registry) -> Result<(), BoxError> {
         let mut defaults = *self.cluster_defaults.borrow();
@@ -103,6 +127,10 @@ impl LiveSettings {
         {
             sign_in.anyone = false;
             result = Err(format!("spec.signIn.anyone has no effect, because {reason}").into());
+        }
+        if let Err(error) = self.prepare_for(&sign_in) {
+            sign_in = SignIn { max_accounts: sign_in.max_accounts, ..SignIn::default() };
+            result = Err(format!("spec.signIn has no effect: {error:#}").into());
         }
         send_if_changed(&self.gateway_access, Arc::new(access_rules(sign_in, defaults)));
         result

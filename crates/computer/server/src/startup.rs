@@ -2,7 +2,7 @@
 
 use crate::api_server::Listener;
 use crate::components::Core;
-use crate::gateway::BoundGateway;
+use crate::gateway::{BoundGateway, bind_socket};
 use crate::listen::SharedPorts;
 use crate::replication::{Membership, Replication};
 use crate::shutdown::{Lifecycle, Resources};
@@ -77,7 +77,8 @@ pub(crate) async fn start(
             socket_handover::track_later_binds();
         }
     }
-    let gateway = BoundGateway::bind(&config, &ports, kubeconfig_address)?;
+    let socket = bind_socket(&state_dir)?;
+    let gateway = BoundGateway::bind(&config, &ports, socket.clone(), kubeconfig_address)?;
     let (replication, mut membership) = Replication::join(&config, &store, &vaults, address).await?.unzip();
     if replication.is_some() {
         // A load balancer checks `/readyz` for all ports, and the API is the first to open.
@@ -85,7 +86,7 @@ pub(crate) async fn start(
     }
     let store = replication.as_ref().map_or(store, |replication| replication.replica.store());
 
-    let listener = Listener { socket: listener, public_host: gateway.as_ref().map(BoundGateway::api_host) };
+    let listener = Listener { socket: listener, public_host: gateway.api_host() };
     let storage = Storage::new(store, vaults);
     let core = Core::start(config, application, storage, ports, listener, replication.as_ref(), &mut tasks).await?;
     if let Some(replication) = &replication {
@@ -98,7 +99,8 @@ pub(crate) async fn start(
     let admin_issuer = AdminKubeconfigIssuer::new(&core.api.server, address);
     match &replication {
         Some(replication) => {
-            let workload = ShardWorkload::new(core.clone(), gateway, replication.replica.options().stop_timeout);
+            let workload =
+                ShardWorkload::new(core.clone(), gateway, socket, replication.replica.options().stop_timeout);
             replication.supervise(Box::new(workload), state_dir.clone(), lifecycle.drain.clone(), &mut tasks).await?;
             lifecycle.drain.restore();
         }

@@ -39,11 +39,11 @@ struct Recorder {
     interval: Duration,
     schedule: Schedule,
     traffic: TrafficRecorder,
-    webhooks: Option<Arc<OwnerWebhooks>>,
+    webhooks: Arc<OwnerWebhooks>,
 }
 
 /// Starts the task. The caller starts the informers afterwards.
-pub(crate) fn start(core: &Core, informers: &Informers, webhooks: Option<Arc<OwnerWebhooks>>, tasks: &mut TaskSet) {
+pub(crate) fn start(core: &Core, informers: &Informers, webhooks: Arc<OwnerWebhooks>, tasks: &mut TaskSet) {
     let registry = core.api.server.registry();
     let recorder = Arc::new(Recorder {
         traffic: TrafficRecorder::new(registry.clone(), core.api.tunnels.clone(), informers),
@@ -150,10 +150,9 @@ impl Recorder {
             self.root.patch::<Workspace>("", name, &Patch::Merge(json!({"metadata": metadata}))).await?;
             tracing::info!(account, did = workspace.did(), ?resource, ?state, "the state of a monthly limit changed");
             if state > workspace.limit_state(*resource)
-                && let Some(webhooks) = &self.webhooks
                 && let Some(status) = status
             {
-                webhooks.notify(account, Notification::limit(status));
+                self.webhooks.notify(account, Notification::limit(status));
             }
         }
         Ok(())

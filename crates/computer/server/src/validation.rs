@@ -1,7 +1,8 @@
 //! Checks a configuration as a whole.
 
+use crate::config::gateway::check_confinement;
 use crate::config::{Config, Domain};
-use crate::{listen, local_host, renting};
+use crate::{listen, renting};
 use anyhow::{Context, Result, ensure};
 use server_base::files;
 
@@ -11,9 +12,8 @@ impl Config {
     pub fn validate(&self) -> Result<()> {
         self.log.validate()?;
         self.domain.as_ref().map_or(Ok(()), Domain::validate)?;
-        let admits_anyone = self.gateway.as_ref().is_some_and(|gateway| gateway.sign_in.anyone);
         if let Some(reason) = self.reason_to_refuse_strangers() {
-            ensure!(!admits_anyone, "with --allow-anyone, {reason}");
+            ensure!(!self.gateway.sign_in.anyone, "with --allow-anyone, {reason}");
             ensure!(!self.issuers.admits_anyone(), "with `allow-anyone` in --issuers-file, {reason}");
         }
         self.renting.validate()?;
@@ -26,30 +26,25 @@ impl Config {
         }
         self.machines.validate()?;
         renting::check_foreign_agent(self)?;
-        if self.providers.nodes.is_none() {
-            local_host::check_confinement(self)?;
+        if self.admits_accounts() && self.confines_accounts() {
+            check_confinement()?;
         }
         self.storage.validate(&self.state_dir)?;
         self.backups.as_ref().map_or(Ok(()), |backups| backups.validate(&self.state_dir))?;
-        if let Some(gateway) = &self.gateway {
-            gateway.validate(listen::choose_address(&self.state_dir.join(files::ADDRESS), self.api.listen))?;
-        }
+        self.gateway.validate(listen::choose_address(&self.state_dir.join(files::ADDRESS), self.api.listen))?;
         self.relays.validate(self)?;
         listen::validate(self)?;
         self.api.validate()?;
         if let Some(certificates) = &self.certificates {
             certificates.validate(self)?;
         }
-        if let Some(ingress) = &self.ingress {
-            ingress.validate()?;
-        }
-        Ok(())
+        self.ingress.validate()
     }
 
     /// Returns the reason why the server must not admit every account, if tenants' pages share the console's domain.
     pub(crate) fn reason_to_refuse_strangers(&self) -> Option<String> {
         let domain = self.domain.as_ref()?;
-        let ingress_domain = self.ingress.as_ref().and_then(|ingress| ingress.domain.as_deref());
+        let ingress_domain = self.ingress.domain.as_deref();
         let relay_domain = self.renting.ingress_relay.as_ref().map(ingress_relay::RelayUrl::domain);
         if !ingress_domain.into_iter().chain(relay_domain).any(|parent| domain.is_shared_with(parent)) {
             return None;
@@ -69,7 +64,6 @@ impl Config {
                 "renting needs --link-relay, through which nodes reach this server. `socialweb-computer relay link` \
                  starts one"
             );
-            ensure!(self.gateway.is_some(), "renting needs --gateway-listen, at which the renting accounts sign in");
         }
         ensure!(
             self.ssh.is_none() || self.renting.is_enabled(),

@@ -188,11 +188,12 @@ impl Core {
     pub(crate) async fn start_controllers(
         &self,
         shards: Shards,
-        mut gateway: Option<BoundGateway>,
+        mut gateway: BoundGateway,
         tasks: &mut TaskSet,
     ) -> Result<Controllers> {
         self.application.begin_startup();
-        if transfers::backups::is_drill(&*self.storage.store).await? {
+        let is_drill = transfers::backups::is_drill(&*self.storage.store).await?;
+        if is_drill {
             crate::drill::block_clusters(&self.api.client, shards).await?;
         }
         let link = link::open(self, tasks).await?;
@@ -200,10 +201,7 @@ impl Core {
         let mut market = None;
         let mut cloud = None;
         let has_remote_nodes = self.config.renting.is_enabled() || self.cloud.is_some();
-        if has_remote_nodes
-            && let Some(gateway) = &mut gateway
-            && let Some(link) = &link
-        {
+        if has_remote_nodes && let Some(link) = &link {
             let downloads = Downloads::open(self, gateway.options()).await?;
             market = renting::start(self, &informers, gateway.options(), &downloads, link, tasks).await?;
             cloud = cloud_nodes::start(self, &informers, &downloads, link, tasks).await?;
@@ -221,19 +219,17 @@ impl Core {
         controllers.spawn_release_of_unclaimed(tasks);
         monitoring::observe_clusters(informers, &self.api.server.metrics());
         self.start_kubernetes_controllers(informers, tasks);
-        let registry_hosts = gateway.as_ref().map(BoundGateway::registry_hosts).unwrap_or_default();
+        let registry_hosts = gateway.registry_hosts();
         self.transfers.set_registry_hosts(registry_hosts.clone());
         let image_keeper = self.start_node_services(informers, provider.clone(), registry_hosts, tasks);
         let ingress = crate::ingress::start(self, informers, tasks)?;
-        if let Some(gateway) = &mut gateway {
-            gateway.set_ingress_listener(ingress.listener);
-        }
+        gateway.set_ingress_listener(ingress.listener);
         let traffic = ingress.traffic.clone();
         let visitors = ingress.visitors.clone();
         self.start_cluster_controllers(informers, provider, image_keeper, ingress, tasks);
         crate::releases::start(self, informers, &traffic, tasks);
         let renting = market.as_ref().map(|market| market.gateway_service.clone());
-        let webhooks = self.start_owner_webhooks(informers, renting, tasks);
+        let webhooks = self.start_owner_webhooks(informers, renting, is_drill, tasks);
         crate::usage::start(self, informers, webhooks.clone(), tasks);
         informers.start(tasks);
         self.ownership.set_loaded(shards);
@@ -244,34 +240,32 @@ impl Core {
         }
         self.acme.start_delegation(&self.peers, tasks);
         crate::relays::start_forwarding(self, market.as_ref().map(|market| market.rentals.clone()), tasks);
-        if let Some(gateway) = gateway {
-            let endpoint = link.as_ref().map(|link| link.endpoint.clone());
-            if let Some(admission) = gateway.start(self, informers, market.clone(), endpoint, webhooks, tasks).await? {
-                visitors.connect(admission);
-            }
-        }
+        let endpoint = link.as_ref().map(|link| link.endpoint.clone());
+        visitors.connect(gateway.start(self, informers, market.clone(), endpoint, webhooks, tasks).await?);
         self.application.finish_startup();
         self.phases.set_started(Phase::Controllers, &self.checks, tasks);
         Ok(controllers)
     }
 
-    /// Returns `None` if the server has no gateway.
     fn start_owner_webhooks(
         &self,
         informers: &Informers,
         renting: Option<Arc<dyn ::gateway::Renting>>,
+        is_drill: bool,
         tasks: &mut TaskSet,
-    ) -> Option<Arc<owner_webhooks::OwnerWebhooks>> {
-        let config = self.config.gateway.as_ref()?;
+    ) -> Arc<owner_webhooks::OwnerWebhooks> {
+        let config = &self.config.gateway;
+        let component = self.application.component(names::GATEWAY).expect("a Gateway has this Component");
         let dependencies = owner_webhooks::Dependencies {
             server: &self.api.server,
-            vault: self.application.component(names::GATEWAY)?.vault(self.storage.vault.clone()),
+            vault: component.vault(self.storage.vault.clone()),
             ownership: self.ownership.clone(),
             renting,
             http: config.http.clone(),
             sweep_interval: config.sweep_interval,
+            is_drill,
         };
-        Some(owner_webhooks::start(dependencies, informers, tasks))
+        owner_webhooks::start(dependencies, informers, tasks)
     }
 
     /// Loads the disks and the contracts of the shards that `shards` adds. It must precede their reconciles, which would
@@ -435,7 +429,7 @@ impl Core {
         let options = clusters::Options {
             url: local_url(api.advertised),
             node_url: format!("https://{}", address_from_guest(api.advertised)),
-            ingress_url: ingress.url,
+            ingress_url: Some(ingress.url),
             traffic: ingress.traffic,
             join_token_lifetime,
             logs: Some(api.logs.clone()),

@@ -151,21 +151,17 @@ impl Application {
         if profile.link {
             self.exposures.insert(names::API_LINK.into(), iroh_exposure(names::API));
         }
-        if let Some(listen) = &profile.gateway_listen {
-            self.add_component(names::GATEWAY, ComponentType::Gateway);
-            let service = Service { name: names::GATEWAY, component: names::GATEWAY, protocol: "XRPC" };
-            self.add_tcp_service(service, Some(listen));
-            self.links.push(LinkSpec::new(names::GATEWAY, names::VAULT));
+        self.add_component(names::GATEWAY, ComponentType::Gateway);
+        let service = Service { name: names::GATEWAY, component: names::GATEWAY, protocol: "XRPC" };
+        self.add_tcp_service(service, profile.gateway_listen.as_ref());
+        self.links.push(LinkSpec::new(names::GATEWAY, names::VAULT));
+        self.add_component(names::INGRESS, ComponentType::Ingress);
+        self.add_service(Service { name: names::INGRESS, component: names::INGRESS, protocol: "HTTP" });
+        for (index, listen) in profile.ingress_listen.iter().enumerate() {
+            let name = format!("{}-{index}", names::INGRESS);
+            self.exposures.insert(name, tcp_exposure(names::INGRESS, Some(listen)));
         }
-        if !profile.ingress_listen.is_empty() {
-            self.add_component(names::INGRESS, ComponentType::Ingress);
-            self.add_service(Service { name: names::INGRESS, component: names::INGRESS, protocol: "HTTP" });
-            for (index, listen) in profile.ingress_listen.iter().enumerate() {
-                let name = format!("{}-{index}", names::INGRESS);
-                self.exposures.insert(name, tcp_exposure(names::INGRESS, Some(listen)));
-            }
-            self.links.push(LinkSpec::new(names::INGRESS, names::NODES));
-        }
+        self.links.push(LinkSpec::new(names::INGRESS, names::NODES));
     }
 
     fn add_ssh_gateway(&mut self, listen: &str) {

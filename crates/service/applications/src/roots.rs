@@ -43,10 +43,10 @@ pub struct GatewayProfile {
     /// The address of the Kubernetes API (--listen). By default, the server chooses a port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen: Option<String>,
-    /// The address of the public API and web console (--gateway-listen). Without it, they are disabled.
+    /// The address of the public API and web console (--gateway-listen).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway_listen: Option<String>,
-    /// The addresses of the Ingress proxy (--ingress-listen). Without any, it is disabled.
+    /// The addresses of the Ingress proxy (--ingress-listen).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ingress_listen: Vec<String>,
     /// Whether other hosts can reach the Kubernetes API over iroh (--link-relay).

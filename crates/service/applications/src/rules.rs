@@ -168,11 +168,6 @@ pub fn check_edit(old: &Value, new: &Value) -> Vec<FieldError> {
             errors.push(invalid(path, None, format!("must have at most {maximum} entries")));
         }
     }
-    let (old_policy, new_policy) = (&old["spec"]["signIn"], &new["spec"]["signIn"]);
-    if old["spec"]["profile"]["gatewayListen"].is_null() && !new_policy.is_null() && new_policy != old_policy {
-        let detail = "has no effect, because this server has no gateway; restart it with --gateway-listen";
-        errors.push(forbidden("spec.signIn".into(), detail.into()));
-    }
     errors
 }
 
@@ -266,12 +261,6 @@ mod tests {
         let with_relays = |count: usize| json!({"spec": {"sources": {"relays": vec!["https://a.test"; count]}}});
         assert!(check_edit(&with_relays(1), &with_relays(17))[0].detail.contains("at most 16"));
         assert_eq!(check_edit(&with_relays(20), &with_relays(19)), []);
-    }
-
-    #[test]
-    fn a_sign_in_policy_needs_a_gateway() {
-        let edited = json!({"spec": {"signIn": {"anyone": true}}});
-        assert!(check_edit(&json!({"spec": {}}), &edited)[0].detail.contains("--gateway-listen"));
     }
 
     #[test]

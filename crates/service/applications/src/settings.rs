@@ -28,6 +28,18 @@ pub struct SignIn {
     pub max_accounts: u64,
 }
 
+impl SignIn {
+    /// Whether any account besides the server's own operator account can sign in.
+    pub fn admits_accounts(&self) -> bool {
+        self.has_policy() || !self.operators.is_empty()
+    }
+
+    /// Whether accounts other than `operators` can sign in.
+    pub fn has_policy(&self) -> bool {
+        self.anyone || !self.accounts.is_empty() || !self.vouched_by.is_empty()
+    }
+}
+
 /// The default limits of an account. The annotations of its Workspace override them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AccountLimits {

@@ -18,7 +18,7 @@ pub(crate) struct Address {
 
 impl Address {
     /// A deployment with the name of its cluster gets the subdomain itself, and any other one a name below it. Returns
-    /// `None` if the server serves no Ingresses.
+    /// `None` until the cluster has a URL.
     pub(crate) fn of(cluster: &Cluster, name: &str) -> Option<Self> {
         let has_cluster_name = cluster.metadata.name.as_deref() == Some(name);
         Self::derive(cluster, |subdomain| {

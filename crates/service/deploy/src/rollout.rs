@@ -32,7 +32,7 @@ const MAX_WARNINGS: usize = 16;
 const LOG_LINES: usize = 20;
 const MAX_LOG_BYTES: usize = 16 << 10;
 /// The warning for a deployment that has no URL.
-pub const NO_INGRESS: &str = "the server serves no Ingresses, so there is no URL; start it with --ingress-listen";
+pub const NO_INGRESS: &str = "the cluster has no URL yet; try again when it is ready";
 
 /// The outcome of a rollout so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

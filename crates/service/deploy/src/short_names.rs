@@ -49,9 +49,8 @@ pub async fn claim_short_name(
     may_move: bool,
 ) -> Result<(), Error> {
     let Some(label) = settings.short_name.as_deref().filter(|label| !label.is_empty()) else { return Ok(()) };
-    let Address { host, .. } = Address::of_label(cluster, label).ok_or_else(|| {
-        Error::Invalid("the server serves no Ingresses, so it has no short names; omit the short name".to_owned())
-    })?;
+    let Address { host, .. } =
+        Address::of_label(cluster, label).ok_or_else(|| Error::Invalid(crate::NO_INGRESS.to_owned()))?;
     let current = apply::read(client, settings).await?;
     let update = Update::read(Some(client), cluster, settings, jiff::Timestamp::now()).await?;
     apply::check_replacement(client, &update, is_preview(cluster)).await?;

@@ -1,4 +1,4 @@
-//! Authenticates a request by its bearer token or session cookie, and authorizes the account.
+//! Authenticates a request by its bearer token, its session cookie or the Unix socket, and authorizes the account.
 //!
 //! Each user has a permanent ID (DID). An AT Protocol account also has a user name (handle). A person who signs in through
 //! an issuer has none, and their access ends unless they sign in again; see `person`.
@@ -12,12 +12,13 @@
 pub(crate) mod person;
 
 use crate::control_plane::AccountDirectory;
+use crate::limits::{Lease, Leases};
 use crate::members::rights::{self, Reach};
 use crate::members::{Member, selection};
 use crate::permissions::Permissions;
 use crate::service::Gateway;
 use crate::sessions::{Session, SessionKind, TOKEN_PREFIX, api_tokens};
-use crate::{Account, Error, ErrorKind, Result};
+use crate::{Account, Error, ErrorKind, Result, socket};
 use api::Workspace;
 use api::account::{Denial, workspace_name};
 use atproto::{Did, ResolveError, service_auth};
@@ -88,6 +89,17 @@ impl Caller {
         Some(&self.session.as_ref()?.api.as_ref()?.permissions)
     }
 
+    /// Whether the request has arrived on the Unix socket.
+    pub(crate) fn uses_socket(&self) -> bool {
+        self.session.as_ref().is_some_and(Session::is_of_socket)
+    }
+
+    /// Counts a use of `resource` against the limit of `did`. A script on the socket has no limit, and must not take
+    /// the places of the operator's browser and pipelines.
+    pub(crate) fn lease(&self, leases: &Leases<Did>, did: &Did, limit: usize, resource: &str) -> Result<Lease<Did>> {
+        if self.uses_socket() { Ok(Leases::uncounted(did)) } else { leases.try_acquire(did, limit, resource) }
+    }
+
     /// Authorizes a user whose credential has been verified.
     pub(crate) async fn admit(
         gateway: &Arc<Gateway>,
@@ -97,7 +109,8 @@ impl Caller {
         access: Access,
     ) -> Result<Self> {
         // A stolen credential must not be able to block its own revocation by exhausting the rate limit.
-        if access != Access::Revoke {
+        let is_rate_limited = access != Access::Revoke && !socket::is_from_socket(&parts.extensions);
+        if is_rate_limited {
             gateway.account_rates.check(did.clone(), 1, Instant::now())?;
         }
         let selected = selection::named_by(parts)?.filter(|owner| *owner != did);
@@ -127,7 +140,7 @@ impl Caller {
             Some(owner) => {
                 crate::audit::set_owner(parts, owner);
                 let (account, member) = admit_member(gateway, own_account, session.as_ref(), owner, reach).await?;
-                if access != Access::Revoke {
+                if is_rate_limited {
                     gateway.account_rates.check(owner.clone(), 1, Instant::now())?;
                 }
                 (account, Some(member))
@@ -213,6 +226,9 @@ async fn admit_member(
 
 /// Verifies the request's credential. Returns the user's DID, and the session unless it is a service token.
 async fn identify(gateway: &Gateway, parts: &Parts, nsid: Option<&str>) -> Result<(Did, Option<Session>)> {
+    if socket::is_from_socket(&parts.extensions) {
+        return Ok((Did::operator(), Some(Session::of_socket())));
+    }
     let (token, kind) = match bearer_token(parts)? {
         Some(token) if token.starts_with(TOKEN_PREFIX) => (token.to_owned(), SessionKind::Cli),
         Some(token) if token.starts_with(api_tokens::TOKEN_PREFIX) => {

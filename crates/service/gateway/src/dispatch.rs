@@ -6,7 +6,7 @@
 //! credentials, and must work even when the account is at its limit for other calls.
 
 use crate::auth::{Access, Caller};
-use crate::limits::{Leases, address_key};
+use crate::limits::Leases;
 use crate::methods::{AnonymousCall, Call, Input};
 use crate::routes::{self, Handler, MAX_BODY_BYTES};
 use crate::service::Gateway;
@@ -25,7 +25,6 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use std::net::IpAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Instant;
 use tower_service::Service as _;
 use transport::owners::Upstreams;
 
@@ -70,21 +69,21 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
     if let Some(downloads) = &gateway.options.agent_downloads
         && parts.uri.path().starts_with(renting::AGENT_PATH)
     {
-        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
+        gateway.check_rate(address, &parts)?;
         let Ok(response) = downloads.clone().call(Request::from_parts(parts, Body::empty())).await;
         return Ok(response);
     }
     // Other hosts call these routes when nodes are rented from them. They use no cookies.
     if let Some(handler) = gateway.options.renting.as_deref().filter(|_| renting::is_route(parts.uri.path())) {
-        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
+        gateway.check_rate(address, &parts)?;
         return renting::serve(&gateway, handler, parts, body).await;
     }
     if atproto_relay::is_route(&gateway, parts.uri.path()) {
-        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
+        gateway.check_rate(address, &parts)?;
         return atproto_relay::serve(&gateway, address, Request::from_parts(parts, body)).await;
     }
     if ssh::is_route(parts.uri.path()) {
-        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
+        gateway.check_rate(address, &parts)?;
         return ssh::serve(&gateway, parts, body).await;
     }
     if image_registry::api::is_route(parts.uri.path()) {
@@ -92,8 +91,8 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
     }
     let route = routes::find(parts.uri.path()).ok_or_else(not_found)?;
     if !matches!(route.handler, Handler::Health) {
-        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
-        gateway.site.check_host(&parts.headers)?;
+        gateway.check_rate(address, &parts)?;
+        gateway.check_host(&parts)?;
     }
     if route.nsid().is_none() && parts.uri.path().starts_with("/xrpc/") {
         return Err(ErrorKind::MethodNotImplemented.with(wire_messages::NO_SUCH_METHOD));
@@ -115,7 +114,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
     match route.handler {
         Handler::Method { access, max_body_bytes, run } => {
             let caller = Caller::authenticate(&gateway, &parts, route.nsid(), access).await?;
-            let acquire = |calls: &Leases<Did>, did: &Did| calls.try_acquire(did, limits.calls_per_account, "calls");
+            let acquire = |calls: &Leases<Did>, did: &Did| caller.lease(calls, did, limits.calls_per_account, "calls");
             // Revocations are counted separately and after the body arrives, so that stalled calls cannot block them.
             let permit =
                 (access != Access::Revoke).then(|| acquire(&gateway.calls, &caller.account.did)).transpose()?;

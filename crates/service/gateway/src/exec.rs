@@ -82,7 +82,7 @@ async fn authorize(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&str>) ->
     let path = exec_path(&target, &query.parse::<Vec<(String, String)>>()?)?;
     let cluster = caller.ready_cluster(&target.cluster).await?;
     let limit = gateway.options.limits.terminals_per_account;
-    let permit = gateway.terminals.try_acquire(&caller.account.did, limit, "terminals")?;
+    let permit = caller.lease(&gateway.terminals, &caller.account.did, limit, "terminals")?;
     Ok(Session { caller, cluster, path, _permit: permit })
 }
 

@@ -2,7 +2,7 @@
 //!
 //! That replica holds the account's locks, limits, contracts and OAuth refreshes. A request is routed by the account
 //! that it selects, or else that its credential claims, and the owner authenticates it. The leader creates new
-//! accounts, so that their limit is exact.
+//! accounts, so that their limit is exact, and owns the operator account.
 
 use crate::auth::{Access, Caller};
 use crate::control_plane::AccountDirectory;
@@ -14,9 +14,9 @@ use crate::methods::members::invitations::ACCEPT_PATH;
 use crate::routes::{self, Handler};
 use crate::service::Gateway;
 use crate::site::CookieKind;
-use crate::{ErrorKind, Result, atproto_relay, registry, renting, sessions, ssh};
+use crate::{ErrorKind, Result, atproto_relay, registry, renting, sessions, socket, ssh};
 use api::Workspace;
-use api::account::{ROOT, workspace_name};
+use api::account::ROOT;
 use atproto::Did;
 use atproto::jwt::Unverified;
 use atproto::oauth::CallbackParams;
@@ -99,6 +99,10 @@ async fn find_subject(gateway: &Gateway, address: IpAddr, parts: &Parts) -> Resu
     if !is_callback && !needs_credential {
         return Ok(None);
     }
+    if socket::is_from_socket(&parts.extensions) {
+        let account = selection::of_request(parts)?.unwrap_or_else(Did::operator);
+        return Ok(Some(Subject::of(&account, Credential::Session)));
+    }
     gateway.routing_rates.check(address_key(address), 1, Instant::now())?;
     if is_callback {
         let Ok(params) = CallbackParams::from_query(parts.uri.query().unwrap_or_default()) else { return Ok(None) };
@@ -128,7 +132,7 @@ async fn find_subject(gateway: &Gateway, address: IpAddr, parts: &Parts) -> Resu
 
 impl Subject {
     fn of(did: &Did, credential: Credential) -> Self {
-        Self { workspace: workspace_name(did.as_str()), credential }
+        Self { workspace: sessions::account_key(did), credential }
     }
 
     fn of_token(token: &str) -> Option<Self> {
@@ -153,7 +157,8 @@ async fn create_account(gateway: &Arc<Gateway>, parts: &Parts) -> Result<()> {
 async fn forward(gateway: &Gateway, upstreams: &Upstreams<Body>, cluster: &str, request: Request) -> Result<Routed> {
     let client_upgrade = request.extensions().get::<OnUpgrade>().cloned();
     let permit = request.extensions().get::<Arc<ConnectionPermit>>().cloned();
-    let outcome = upstreams.forward(cluster, "", request).await;
+    let note = if socket::is_from_socket(request.extensions()) { socket::FORWARDING_NOTE } else { "" };
+    let outcome = upstreams.forward(cluster, note, request).await;
     let mut response = match outcome.map_err(|error| ErrorKind::ClusterUnavailable.with(error))? {
         Outcome::Local(request) => return Ok(ControlFlow::Continue(request)),
         Outcome::Response(response) => response,
@@ -177,7 +182,7 @@ async fn forward(gateway: &Gateway, upstreams: &Upstreams<Body>, cluster: &str, 
 impl<C: AccountDirectory + ?Sized> Gateway<C> {
     /// Whether this replica is responsible for the account of a DID. The leader is, if there is no such account.
     pub(crate) async fn owns(&self, did: &Did) -> Result<bool> {
-        self.owns_workspace(&workspace_name(did.as_str())).await
+        self.owns_workspace(&sessions::account_key(did)).await
     }
 
     /// Like [`Self::owns`], for the name of the account's Workspace.
@@ -191,9 +196,12 @@ impl<C: AccountDirectory + ?Sized> Gateway<C> {
         self.options.owners.as_ref().is_none_or(|owners| owners.is_local(ROOT))
     }
 
-    /// Returns the logical cluster of an account's Workspace.
+    /// Returns the logical cluster of an account's Workspace. The operator account has none, and its ID is [`ROOT`].
     #[expect(clippy::disallowed_methods, reason = "only the operator writes this Workspace")]
     pub(crate) async fn account_id(&self, workspace: &str) -> Result<Option<String>> {
+        if workspace == sessions::account_key(&Did::operator()) {
+            return Ok(Some(ROOT.to_owned()));
+        }
         let root = self.control_plane.root_client();
         let workspace: Option<Workspace> = root.get("", workspace).await?;
         Ok(workspace.and_then(|workspace| workspace.spec.cluster))

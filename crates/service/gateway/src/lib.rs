@@ -3,8 +3,8 @@
 //!
 //! A request passes through `listener` (connections and TLS), `forwarding` (to the account's replica), `dispatch` (rate
 //! limit, Host and Origin checks), `auth` (credentials and sign-in policy) and a handler from the table in `routes`. The
-//! gateway stores sessions in a [`vault::Vault`], and everything else through a [`ControlPlane`]. The schemas of its
-//! methods are in `lexicons/`.
+//! requests on the Unix `socket` are the operator's, and need no credential. The gateway stores sessions in a
+//! [`vault::Vault`], and everything else through a [`ControlPlane`]. The schemas of its methods are in `lexicons/`.
 
 mod atproto_relay;
 mod audit;
@@ -45,6 +45,7 @@ mod session_key;
 mod sessions;
 mod sign_in;
 mod site;
+mod socket;
 mod ssh;
 mod subscription;
 mod sweep;

@@ -52,6 +52,11 @@ impl<K: Clone + Eq + Hash> Leases<K> {
             || ErrorKind::RateLimitExceeded.with(format!("too many concurrent {resource}; the limit is {limit}"));
         self.0.try_acquire(key.clone(), |counts| counts.of_key < limit).ok_or_else(error)
     }
+
+    /// Returns a lease that counts against no limit.
+    pub(crate) fn uncounted(key: &K) -> Lease<K> {
+        Self::new().0.acquire(key.clone())
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use crate::limits::{Lease, Leases, address_key};
 use crate::service::Gateway;
-use crate::{ErrorKind, dispatch, foreign_cookies, forwarding};
+use crate::{ErrorKind, dispatch, foreign_cookies, forwarding, socket};
 use axum::body::Body;
 use axum::response::IntoResponse as _;
 use http::{HeaderValue, StatusCode, header};
@@ -13,7 +13,8 @@ use rustls::ServerConfig;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
-use tokio::net::TcpStream;
+use std::time::Duration;
+use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use transport::certificates::{self, Holder};
@@ -28,10 +29,11 @@ const MAX_HEADER_BYTES: usize = 32 << 10;
 const MAX_HTTP2_HEADER_BYTES: u32 = 64 << 10;
 /// The kernel closes a connection whose peer accepts no data for this long.
 const WRITE_TIMEOUT_MILLIS: u32 = 60_000;
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Counts a connection against the limits. It is a request extension, so that a WebSocket can hold it after the upgrade.
 pub(crate) struct ConnectionPermit {
-    /// `None` if another replica has accepted the client's connection, and counts it.
+    /// `None` if another replica has accepted the client's connection and counts it, and on the Unix socket.
     _limits: Option<(OwnedSemaphorePermit, Lease<IpAddr>)>,
     /// Set by a protocol upgrade.
     stream: OnceLock<Hold>,
@@ -67,6 +69,28 @@ pub(crate) async fn serve(gateway: Arc<Gateway>, listener: Listener, tls: Option
         let connection = Connection::new(gateway.clone(), peer, Some((total_permit, address_permit)), listener.drain());
         let tls = tls.as_deref().map(ReloadingConfig::current);
         runtime::spawn(connection.clone().run(Box::pin(serve_client(connection, stream, tls))));
+    }
+}
+
+/// Accepts the operator's connections until it is cancelled, or until `drain` closes. Later ones wait for the next process.
+pub(crate) async fn serve_socket(gateway: Arc<Gateway>, listener: Arc<UnixListener>, drain: Drain) {
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = drain.closed() => std::future::pending().await,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((stream, _)) if socket::is_operator(&stream) => {
+                let connection = Connection::new(gateway.clone(), socket::CLIENT_ADDRESS, None, &drain);
+                runtime::spawn(connection.clone().run(Box::pin(serve_operator(connection, stream))));
+            }
+            Ok(_) => tracing::debug!("closing another user's connection to the gateway's socket"),
+            Err(error) => {
+                tracing::warn!(%error, "the gateway's socket cannot accept a connection");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
     }
 }
 
@@ -156,11 +180,24 @@ async fn serve_client(
     config.serve_http1(socket, service).with_graceful_shutdown(connection.tracked.closing()).await
 }
 
+async fn serve_operator(connection: Connection, stream: UnixStream) -> Result<(), BoxError> {
+    let service = hyper::service::service_fn(|mut request: http::Request<Incoming>| {
+        socket::mark(request.extensions_mut());
+        connection.respond(request, false)
+    });
+    let read_timeout = connection.gateway.options.limits.read_timeout;
+    let config = Config::new().header_timeout(read_timeout).max_header_bytes(MAX_HEADER_BYTES as u32);
+    config.serve_http1(stream, service).with_graceful_shutdown(connection.tracked.closing()).await
+}
+
 /// The other replica has applied the limits and timeouts, and closes the connection with that of its client.
 async fn serve_replica(connection: Connection, stream: Box<dyn Stream>) -> Result<(), BoxError> {
     let (tracked, ping_interval) = (connection.tracked.clone(), connection.gateway.options.limits.read_timeout);
     let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
         Forwarded::receive(&mut request);
+        if request.extensions().get::<Forwarded>().map(Forwarded::note) == Some(socket::FORWARDING_NOTE) {
+            socket::mark(request.extensions_mut());
+        }
         connection.respond(request, false)
     });
     let config =

@@ -47,6 +47,8 @@ pub struct Options {
     pub resolver: ResolverOptions,
     /// The pause between sweeps for deleted DIDs and expired sessions.
     pub sweep_interval: Duration,
+    /// Whether the gateway is set up for other people. Otherwise, it sweeps only once its rules admit an account.
+    pub is_shared: bool,
     /// Resource limits.
     pub limits: Limits,
     /// Enables renting nodes from the compute market.
@@ -93,6 +95,7 @@ impl Options {
             http: HttpOptions::default(),
             resolver,
             sweep_interval: Duration::from_secs(3600),
+            is_shared: true,
             limits: Limits::default(),
             renting: None,
             agent_downloads: None,

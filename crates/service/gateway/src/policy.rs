@@ -70,6 +70,11 @@ impl AccessRules {
         }
     }
 
+    /// Whether the rules admit any account besides the operator account.
+    pub fn admits_accounts(&self) -> bool {
+        self.policy.anyone || self.listed().next().is_some()
+    }
+
     pub(crate) fn admits_atproto_accounts(&self) -> bool {
         self.policy.anyone
             || self.listed().any(|listed| !matches!(listed, AtIdentifier::Did(did) if did.is_from_issuer()))

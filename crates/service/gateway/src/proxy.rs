@@ -43,7 +43,7 @@ async fn open(gateway: &Arc<Gateway>, parts: &Parts) -> Result<(&'static str, So
     })?;
     let cluster = ClusterName::try_from(cluster.to_owned()).map_err(Error::invalid)?;
     let permit =
-        gateway.proxy_reads.try_acquire(&caller.account.did, gateway.options.limits.reads_per_account, "reads")?;
+        caller.lease(&gateway.proxy_reads, &caller.account.did, gateway.options.limits.reads_per_account, "reads")?;
     let client = caller.owner_client(&cluster).await?;
     let target = format!("/{path}?{}", parts.uri.query().unwrap_or_default());
     let response = client.raw(Method::GET, &target, JSON, Bytes::new()).await?;

@@ -11,7 +11,7 @@ pub(crate) mod pull_scope;
 pub(crate) mod tokens;
 
 use crate::auth::{Access, Caller};
-use crate::limits::{Lease, address_key};
+use crate::limits::Lease;
 use crate::members::rights;
 use crate::service::Gateway;
 use crate::sessions::{Session, SessionKind};
@@ -120,8 +120,8 @@ fn holding(body: api::Body, permit: Arc<Permit>) -> api::Body {
 }
 
 async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result<(Arc<Caller>, Registry, Permit)> {
-    gateway.address_rates.check(address_key(address), 1, Instant::now())?;
-    gateway.site.check_host(&parts.headers)?;
+    gateway.check_rate(address, parts)?;
+    gateway.check_host(parts)?;
     gateway.site.check_origin(&parts.headers)?;
     let unauthorized = || {
         ErrorKind::Unauthorized.with(
@@ -129,7 +129,7 @@ async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result
              log in with a token from `socialweb registry token create` as the password",
         )
     };
-    let session = find_session(gateway, &parts.headers).await?.ok_or_else(unauthorized)?;
+    let session = find_session(gateway, parts).await?.ok_or_else(unauthorized)?;
     let is_pull_only = session.registry.as_ref().is_some_and(|scope| scope.pull_only);
     let caller = match Caller::admit(gateway, parts, session.did.clone(), Some(session), Access::Full).await {
         Err(error) if error.kind == ErrorKind::Unauthorized => return Err(unauthorized()),
@@ -149,7 +149,8 @@ async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result
     }
     let limit = gateway.options.limits.registry_requests_per_account;
     let did = &caller.account.did;
-    let lease = gateway.registry_requests.try_acquire(did, limit.saturating_mul(QUEUE_FACTOR), "registry requests")?;
+    let lease =
+        caller.lease(&gateway.registry_requests, did, limit.saturating_mul(QUEUE_FACTOR), "registry requests")?;
     let turn =
         tokio::time::timeout(QUEUE_TIMEOUT, gateway.registry_turns.acquire(did.clone())).await.map_err(|_| {
             ErrorKind::RateLimitExceeded
@@ -174,8 +175,11 @@ async fn reserve_buffers(caller: &Caller) -> Result<Reservation> {
 }
 
 /// Finds the token or the command-line session of a request.
-async fn find_session(gateway: &Gateway, headers: &HeaderMap) -> Result<Option<Session>> {
-    let Some(token) = presented_token(headers) else { return Ok(None) };
+async fn find_session(gateway: &Gateway, parts: &Parts) -> Result<Option<Session>> {
+    if crate::socket::is_from_socket(&parts.extensions) {
+        return Ok(Some(Session::of_socket()));
+    }
+    let Some(token) = presented_token(&parts.headers) else { return Ok(None) };
     if let Some(registry_token) = gateway.sessions.find_registry_token(&token).await? {
         return Ok(Some(registry_token));
     }

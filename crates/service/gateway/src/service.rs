@@ -23,6 +23,7 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::net::UnixListener;
 use tokio::sync::{Mutex, Notify};
 use transport::tcp::Listener;
 use vault::Vault;
@@ -81,9 +82,10 @@ pub(crate) struct Gateway<C: ?Sized = dyn ControlPlane> {
 }
 
 /// Starts a gateway, which stops when `tasks` shuts down. Returns a handle with which other components apply its rules for
-/// accounts.
+/// accounts. The clients of `socket` act as the operator account.
 pub async fn start(
     listener: Listener,
+    socket: Option<Arc<UnixListener>>,
     control_plane: Arc<dyn ControlPlane>,
     vault: Arc<dyn Vault>,
     options: Options,
@@ -96,6 +98,12 @@ pub async fn start(
     listener::serve_replicas(&gateway, listener.drain().clone(), tasks);
     crate::methods::account_recovery::shared_accounts::serve_replicas(&gateway, tasks);
     crate::webhooks::connect(&gateway);
+    if let Some(socket) = socket {
+        let drain = listener.drain().clone();
+        spawn(tasks, "gateway socket", gateway.clone(), move |gateway| {
+            listener::serve_socket(gateway, socket.clone(), drain.clone())
+        });
+    }
     spawn(tasks, "gateway", gateway.clone(), move |gateway| listener::serve(gateway, listener.clone(), tls.clone()));
     spawn(tasks, "gateway expiry", gateway.clone(), expire_periodically);
     spawn(tasks, "gateway sweep", gateway.clone(), sweep::run);

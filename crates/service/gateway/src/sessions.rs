@@ -31,6 +31,8 @@ const SESSIONS_PREFIX: &str = "gateway/sessions/";
 const OAUTH_PREFIX: &str = KeyKind::OauthTokens.vault_path();
 const LEASE_PREFIX: &str = "gateway/refresh-leases/";
 const CREDENTIAL_PREFIXES: [&str; 3] = [SESSIONS_PREFIX, registry_tokens::PATH_PREFIX, api_tokens::PATH_PREFIX];
+/// The path of [`Session::of_socket`]. It is outside the prefixes below which a token is looked up.
+const SOCKET_PATH: &str = "gateway/socket";
 const CLIENT_KEY_PATH: &str = KeyKind::OauthClientKey.vault_path();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +67,24 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    /// Returns the sign-in of the requests on the Unix socket. It has no token, is not stored, and never ends.
+    pub(crate) fn of_socket() -> Self {
+        Self {
+            path: SOCKET_PATH.to_owned(),
+            did: Did::operator(),
+            session_epoch: String::new(),
+            kind: SessionKind::Cli,
+            created_at: Timestamp::UNIX_EPOCH,
+            expires_at: Timestamp::MAX,
+            registry: None,
+            api: None,
+        }
+    }
+
+    pub(crate) fn is_of_socket(&self) -> bool {
+        self.path == SOCKET_PATH
+    }
+
     /// The hash of the token. It is recorded with each kubeconfig that the session requests, so that a sign-out can
     /// revoke those.
     pub(crate) fn id(&self) -> &str {
@@ -83,6 +103,9 @@ impl Session {
 
     /// A valid token is still refused while its account is denied.
     pub(crate) fn is_valid_for(&self, account: &Account) -> bool {
+        if self.is_of_socket() {
+            return account.did.is_operator();
+        }
         let has_valid_epoch = if self.ends_with_sign_in() {
             self.session_epoch == account.session_epoch
         } else {
@@ -159,6 +182,9 @@ impl Sessions {
     }
 
     pub(crate) async fn get(&self, path: &str) -> Result<Option<Session>> {
+        if path == SOCKET_PATH {
+            return Ok(Some(Session::of_socket()));
+        }
         Ok(self.read(path).await?.map(|session| Session { path: path.to_owned(), ..session }))
     }
 

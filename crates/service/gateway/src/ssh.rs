@@ -91,7 +91,7 @@ pub(crate) fn is_route(path: &str) -> bool {
 
 /// Serves `GET /keys`, `POST /keys` and `DELETE /keys/RKEY` for a browser or command-line session.
 pub(crate) async fn serve(gateway: &Arc<Gateway>, parts: Parts, body: Body) -> Result<Response> {
-    gateway.site.check_host(&parts.headers)?;
+    gateway.check_host(&parts)?;
     gateway.site.check_origin(&parts.headers)?;
     let disabled = || ErrorKind::NotFound.with("this gateway has no SSH server; its operator can pass --ssh-listen");
     let ssh = gateway.options.ssh.as_ref().ok_or_else(disabled)?;
@@ -104,7 +104,7 @@ pub(crate) async fn serve(gateway: &Arc<Gateway>, parts: Parts, body: Body) -> R
 
     let caller = Caller::authenticate(gateway, &parts, None, Access::Full).await?;
     let (did, limits) = (&caller.account.did, &gateway.options.limits);
-    let _permit = gateway.calls.try_acquire(did, limits.calls_per_account, "calls")?;
+    let _permit = caller.lease(&gateway.calls, did, limits.calls_per_account, "calls")?;
     let repository = Repository::oauth(gateway.oauth.clone(), did.clone());
     let output = match rkey {
         Some(rkey) => {

@@ -48,7 +48,7 @@ pub(crate) async fn serve(gateway: &Arc<Gateway>, mut parts: Parts, nsid: Option
     let source = match Caller::authenticate(gateway, &parts, nsid, Access::Full).await {
         Ok(caller) => {
             let limit = gateway.options.limits.subscriptions_per_account;
-            let _permit = gateway.subscriptions.try_acquire(&caller.account.did, limit, "subscriptions")?;
+            let _permit = caller.lease(&gateway.subscriptions, &caller.account.did, limit, "subscriptions")?;
             Subscriber { caller, filter, _permit }.start().await
         }
         Err(error) => Err(error),

@@ -29,7 +29,20 @@ const LOOKUP_INTERVAL: Duration = Duration::from_millis(100);
 /// The first sweep starts early, so that a server that restarts often still runs it.
 const MAX_INITIAL_DELAY: Duration = Duration::from_secs(60);
 
+/// Waits until the gateway serves other people. A server without flags may run on the state of a public one, for example
+/// in a restore drill. It must not revoke the access of those accounts, or contact their servers.
+async fn wait_until_shared(gateway: &Gateway) {
+    if gateway.options.is_shared {
+        return;
+    }
+    let is_admitting = gateway.policy.watch_rules().wait_for(|rules| rules.admits_accounts()).await.is_ok();
+    if !is_admitting {
+        std::future::pending::<()>().await;
+    }
+}
+
 pub(crate) async fn run(gateway: Arc<Gateway>) {
+    wait_until_shared(&gateway).await;
     tokio::time::sleep(gateway.options.sweep_interval.min(MAX_INITIAL_DELAY)).await;
     let (mut removed, mut signed_out) = (BTreeSet::new(), BTreeSet::new());
     loop {
@@ -66,6 +79,7 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
 /// Revokes the kubeconfigs of the accounts that are no longer admitted, periodically and after each change of the rules.
 pub(crate) async fn check_admissions(gateway: Arc<Gateway>) {
     let mut rules = gateway.policy.watch_rules();
+    wait_until_shared(&gateway).await;
     let mut delay = gateway.options.sweep_interval.min(MAX_INITIAL_DELAY);
     loop {
         tokio::select! {

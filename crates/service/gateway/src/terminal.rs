@@ -77,7 +77,7 @@ async fn authorize(
     let caller = Caller::authenticate(gateway, parts, nsid, Access::Full).await?;
     let (rentals, rental) = (caller.rentals()?, caller.vm(Input::query(parts).parse()?)?);
     let limit = gateway.options.limits.terminals_per_account;
-    let permit = gateway.terminals.try_acquire(&caller.account.did, limit, "terminals")?;
+    let permit = caller.lease(&gateway.terminals, &caller.account.did, limit, "terminals")?;
     let terminal = Terminal::new(rentals, &rental.id).map_err(rental_error)?;
     Ok((caller, terminal, permit))
 }

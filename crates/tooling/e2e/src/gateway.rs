@@ -123,7 +123,6 @@ impl GatewayEnv {
     ) -> Result<Self> {
         // The gateway refuses to contact private addresses by default, but the test's atproto servers are on loopback.
         let default_flags = [
-            "--gateway-listen=127.0.0.1:0",
             "--atproto-allow-network=127.0.0.0/8",
             "--atproto-allow-network=::1/128",
             &format!("--plc-url={plc_url}"),
@@ -132,7 +131,7 @@ impl GatewayEnv {
         Self::connect(start(&[&default_flags, flags].concat())?)
     }
 
-    /// Connects to a server that was started with `--gateway-listen`.
+    /// Connects to the gateway of a running server.
     pub fn connect(env: TestEnv) -> Result<Self> {
         let state = server::state(env.directory());
         Self::connect_to_state(env, &state)

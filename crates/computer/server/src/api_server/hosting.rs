@@ -42,7 +42,7 @@ use vault::clusters::ClusterVaults;
 pub(crate) struct Listener {
     pub(crate) socket: transport::tcp::Listener,
     /// The host in the kubeconfigs that the gateway issues. The serving certificate must include it.
-    pub(crate) public_host: Option<String>,
+    pub(crate) public_host: String,
 }
 
 /// The running API server, and the handles through which the other components extend it.
@@ -82,7 +82,7 @@ impl Api {
         let advertised = config.replicas.control_plane_endpoint.unwrap_or(address);
         let tunnels = TunnelHub::new(StreamOptions::default());
         let mut profile = Profile::new(definitions().into_iter().chain(storage.vaults.definition()).collect());
-        profile.base_objects = base_objects(config, advertised);
+        profile.base_objects = base_objects(advertised);
         profile.options = server_options(&config.api, address, advertised, listener.public_host);
         profile.registry = registry_options(config, tunnels.clone());
         if config.cloud.is_none() {
@@ -94,10 +94,9 @@ impl Api {
         let default_crds = [external_secrets::crds(), volumes::snapshots::crds()].concat();
         let mut builder = profile.open(storage.store.clone()).await?.default_crds(default_crds).await?;
         builder = builder.default_objects(vec![volumes::snapshots::default_class()])?;
-        if config.ingress.is_some() {
-            builder = builder.watched_crds(ingress::watched_crds()).await?;
-        }
-        if let Some(log) = audit::open_default(config)? {
+        builder = builder.watched_crds(ingress::watched_crds()).await?;
+        let audit_log = audit::default_log(config)?;
+        if let Some(log) = audit_log.clone() {
             builder = builder.write_log(log);
         }
         let registry = builder.registry();
@@ -132,7 +131,7 @@ impl Api {
             .router(replication.map(|replication| Arc::new(replication.clone()) as _))
             .build();
         // The stored limits must apply to the first request.
-        let settings = LiveSettings::start(config, application, &server, tasks).await?;
+        let settings = LiveSettings::start(config, application, &server, audit_log, tasks).await?;
         server.spawn(listener.socket, tasks);
 
         let client = Client::wildcard(Arc::new(server.local(controller_user())));
@@ -165,7 +164,7 @@ fn server_options(
     config: &ApiConfig,
     address: SocketAddr,
     advertised: SocketAddr,
-    public_host: Option<String>,
+    public_host: String,
 ) -> apiserver::Options {
     let mut options = server_base::file_limit::restrict(config.server_options());
     options.serving_addresses.push(HOST_IP_FROM_GUEST.into());
@@ -176,7 +175,7 @@ fn server_options(
     if advertised != address {
         options.serving_addresses.push(advertised.ip());
     }
-    for name in config.names.iter().cloned().chain(public_host) {
+    for name in config.names.iter().cloned().chain([public_host]) {
         match name.parse::<IpAddr>() {
             Ok(address) => options.serving_addresses.push(address),
             Err(_) => options.serving_names.push(name),
@@ -187,17 +186,15 @@ fn server_options(
 
 fn registry_options(config: &Config, tunnels: Arc<TunnelHub>) -> registry::Options {
     let infra_rules = InfraRules { is_renting_enabled: config.renting.is_enabled() };
-    let mut strategies: Vec<Arc<dyn registry::Strategy>> = vec![
+    let strategies: Vec<Arc<dyn registry::Strategy>> = vec![
         Arc::new(OperatorRules),
         Arc::new(infra_rules),
         Arc::new(ClaimWarnings),
         Arc::new(SleepWarnings),
         Arc::new(RecordRules::default()),
+        Arc::new(IngressWarnings),
+        Arc::new(GatewayWarnings),
     ];
-    if config.ingress.is_some() {
-        strategies.push(Arc::new(IngressWarnings));
-        strategies.push(Arc::new(GatewayWarnings));
-    }
     registry::Options {
         // Give each Cluster object its own partition of the API server.
         hosts: Some(cluster_objects()),
@@ -211,11 +208,10 @@ fn registry_options(config: &Config, tunnels: Arc<TunnelHub>) -> registry::Optio
 }
 
 /// The objects that every cluster starts with, such as the `kubernetes` Service.
-fn base_objects(config: &Config, advertised: SocketAddr) -> BaseObjects {
-    let ingress_class = config.ingress.is_some().then(ingress::default_class);
+fn base_objects(advertised: SocketAddr) -> BaseObjects {
     Box::new(move |ca_pem| {
         let mut objects = base::objects(&base_params(ca_pem, advertised));
-        objects.extend(ingress_class);
+        objects.push(ingress::default_class());
         external_secrets::add_roles(&mut objects);
         objects
     })

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub struct AuditConfig {
     /// The operator's policy file, and the file that its events are appended to.
     pub policy_and_log: Option<(PathBuf, PathBuf)>,
-    /// Whether a gateway without a policy logs writes in the state directory.
+    /// Whether a server without a policy logs writes in the state directory, once it is shared with other people.
     pub default_log: bool,
     /// The size at which the log is rotated.
     pub max_bytes: u64,

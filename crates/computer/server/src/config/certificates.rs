@@ -1,6 +1,6 @@
 //! The configuration of automatic certificates.
 
-use super::Config;
+use super::{Config, DEFAULT_LISTEN};
 use anyhow::{Context, Result, ensure};
 use atproto::Url;
 use certificates::{DnsProvider, Options};
@@ -57,14 +57,14 @@ impl CertificateConfig {
             "--acme-dns-server and --acme-dns-hook need a domain for the wildcard: pass --domain, --ingress-domain or \
              --acme-wildcard"
         );
-        if config.ingress.is_none() {
+        if config.ingress.listen == [DEFAULT_LISTEN] {
             let names = options.http_subjects().join(", ");
             ensure!(
                 names.is_empty(),
                 "the CA validates {names} on port 80. Pass --ingress-listen with that port, or --no-acme"
             );
             ensure!(
-                self.dns.is_some(),
+                self.dns.is_some() || config.ingress.domain.is_some(),
                 "there is no host name to obtain a certificate for. Pass --domain, an https:// --public-url, or \
                  --ingress-domain"
             );
@@ -96,8 +96,7 @@ impl CertificateConfig {
         if let Some(dns) = &self.dns {
             options.dns = Some(dns.provider()?.with_propagation_delay(self.dns_wait));
         }
-        let ingress_domain = config.ingress.as_ref().and_then(|ingress| ingress.domain.as_ref());
-        options.wildcard_domains = self.wildcard_domains.iter().chain(ingress_domain).cloned().collect();
+        options.wildcard_domains = self.wildcard_domains.iter().chain(&config.ingress.domain).cloned().collect();
         options.limits.per_domain = self.max_per_domain;
         options.limits.per_tenant = self.max_per_tenant;
         Ok(options)
@@ -124,7 +123,7 @@ impl DnsChallenge {
 
 /// Returns the host names for which the server itself needs a certificate.
 pub(crate) fn operator_names(config: &Config) -> Vec<String> {
-    let gateway = config.gateway.as_ref().filter(|gateway| gateway.tls.is_none());
+    let gateway = Some(&config.gateway).filter(|gateway| gateway.tls.is_none());
     let public_url = gateway.and_then(|gateway| gateway.public_url.as_ref()).filter(|url| url.scheme() == "https");
     let relays = config.domain.iter().flat_map(|domain| {
         let link = config.relays.link.as_ref().map(|_| domain.link_relay());

@@ -1,15 +1,11 @@
 //! The configuration of nodes from the operator's cloud account.
 
 use super::Config;
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, ensure};
 use atproto::{Did, Url};
 use cloud::DriverOptions;
 use compute_api::Secret;
 use std::net::IpAddr;
-
-const NEEDS_GATEWAY_AND_RELAY: &str = "--cloud needs a gateway, from which VMs download the node agent, and a link relay, \
-                                       through which they reach this server. Pass --domain, or --gateway-listen and \
-                                       --link-relay";
 
 /// The cloud account, its caps, and who may use it.
 #[derive(Clone, Debug)]
@@ -34,13 +30,13 @@ impl CloudConfig {
         let is_command = self.driver.program.is_some();
         ensure!(is_command || self.driver.region.is_some(), "--cloud {name} needs --cloud-region");
         let has_relay = config.link.as_ref().is_some_and(|link| !link.relays.is_empty());
-        let Some(gateway) = &config.gateway else { bail!(NEEDS_GATEWAY_AND_RELAY) };
-        if !has_relay {
-            bail!(NEEDS_GATEWAY_AND_RELAY);
-        }
+        ensure!(
+            has_relay,
+            "--cloud needs a link relay, through which VMs reach this server. Pass --domain or --link-relay"
+        );
         // Each VM that cannot join costs money.
         let is_vendors_api = !is_command && self.driver.endpoint.is_none();
-        let agent_url = config.renting.agent_url.as_ref().or(gateway.public_url.as_ref());
+        let agent_url = config.renting.agent_url.as_ref().or(config.gateway.public_url.as_ref());
         ensure!(
             !is_vendors_api || agent_url.is_some_and(|url| !is_loopback(url)),
             "a VM at {name} cannot download the node agent from a loopback address; pass --domain or --public-url"

@@ -1,11 +1,12 @@
 //! The configuration of the gateway, and the URLs that follow from it.
 
-use super::Config;
+use super::{Config, DEFAULT_LISTEN};
 use anyhow::{Context, Result, ensure};
 use applications::SignIn;
 use atproto::{HttpOptions, ResolverOptions, Url};
 use gateway::{Limits, TlsFiles};
 use server_base::addresses::local_url;
+use server_base::machines::require_confinement;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -53,16 +54,28 @@ impl GatewayConfig {
         let is_https = self.public_url.as_ref().is_some_and(|url| url.scheme() == "https");
         is_https && (self.tls.is_some() || config.certificates.is_some())
     }
+}
 
-    /// Whether the policy admits no account.
-    pub fn admits_nobody(&self) -> bool {
-        !self.has_sign_in_policy() && self.sign_in.operators.is_empty()
+impl Config {
+    /// Whether the flags let anyone but the operator of this host sign in. An edit of `spec.signIn` can do so later.
+    pub fn admits_accounts(&self) -> bool {
+        self.gateway.sign_in.admits_accounts() || self.issuers.has_rules()
     }
 
-    /// Whether the policy admits accounts other than the operators.
-    pub fn has_sign_in_policy(&self) -> bool {
-        self.sign_in.anyone || !self.sign_in.accounts.is_empty() || !self.sign_in.vouched_by.is_empty()
+    /// Whether the flags set the gateway up for other people: they admit accounts, or give it an address.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.admits_accounts() || self.gateway.public_url.is_some() || self.gateway.listen != DEFAULT_LISTEN
     }
+
+    /// Whether this host would run the VMs of admitted accounts, and must then confine them.
+    pub(crate) fn confines_accounts(&self) -> bool {
+        self.max_local_nodes > 0 && self.providers.nodes.is_none() && !self.machines.allow_unconfined
+    }
+}
+
+/// Fails if this host cannot confine the VMs of other people.
+pub(crate) fn check_confinement() -> Result<()> {
+    require_confinement("gateway", "\n  - pass --max-local-nodes 0, so that this host runs no VMs")
 }
 
 pub(crate) fn host_of(url: &Url) -> String {

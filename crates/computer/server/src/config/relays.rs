@@ -15,7 +15,7 @@ pub struct RelayConfig {
 impl RelayConfig {
     pub(crate) fn validate(&self, config: &Config) -> Result<()> {
         ensure!(
-            self.hosts().is_empty() || config.gateway.as_ref().is_some_and(|gateway| gateway.listen.port() != 0),
+            self.hosts().is_empty() || config.gateway.listen.port() != 0,
             "the server's own relays need --gateway-listen with a port other than 0, because they share that port"
         );
         Ok(())
@@ -35,6 +35,6 @@ impl Config {
     /// Returns the gateway's URL if that is among the market's relays. The server then runs that relay itself.
     pub(crate) fn own_atproto_relay(&self) -> Option<&atproto::Url> {
         self.domain.as_ref()?;
-        self.gateway.as_ref()?.public_url.as_ref().filter(|url| self.renting.sources.relays.contains(url))
+        self.gateway.public_url.as_ref().filter(|url| self.renting.sources.relays.contains(url))
     }
 }

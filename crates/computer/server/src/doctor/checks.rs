@@ -41,7 +41,7 @@ fn add_offline(checks: &Checks, config: &Arc<Config>) {
     add(checks, "dns", config, |config| async move { dns::check(subjects::dns_names(&config)).await });
     add_blocking(checks, "certificate-files", config, check_certificate_files);
     add(checks, "oauth-settings", config, |config| {
-        std::future::ready(sign_in::check_settings(&config, &config.issuers))
+        std::future::ready(Vec::from_iter(sign_in::check_port(&config, &config.issuers)))
     });
     checks.register_with(issuers::CHECK, config.issuers.clone(), issuers::check);
     add(checks, "market-relay", config, |config| async move { relays::check_market(&config).await });

@@ -41,7 +41,7 @@ pub(super) async fn check(config: &Config, scope: Scope) -> Vec<Finding> {
 }
 
 pub(super) async fn check_market(config: &Config) -> Vec<Finding> {
-    let Some(gateway) = &config.gateway else { return Vec::new() };
+    let gateway = &config.gateway;
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
     let mut relays = config.renting.sources.relays.clone();
     relays.retain(|url| Some(url) != config.own_atproto_relay());

@@ -8,21 +8,12 @@ use gateway::Issuers;
 
 /// Returns `None` for a gateway whose people sign in only through issuers. No atproto server needs to reach it.
 fn https_url<'a>(config: &'a Config, issuers: &Issuers) -> Option<&'a Url> {
-    let gateway = config.gateway.as_ref()?;
+    let gateway = &config.gateway;
     let is_from_issuer = |account: &AtIdentifier| matches!(account, AtIdentifier::Did(did) if did.is_from_issuer());
-    if issuers.has_rules() && !gateway.has_sign_in_policy() && gateway.sign_in.operators.iter().all(is_from_issuer) {
+    if issuers.has_rules() && !gateway.sign_in.has_policy() && gateway.sign_in.operators.iter().all(is_from_issuer) {
         return None;
     }
     gateway.public_url.as_ref().filter(|url| url.scheme() == "https")
-}
-
-/// Finds the settings that prevent every user from signing in.
-pub(super) fn check_settings(config: &Config, issuers: &Issuers) -> Vec<Finding> {
-    let admits_nobody =
-        config.gateway.as_ref().is_some_and(crate::config::GatewayConfig::admits_nobody) && !issuers.has_rules();
-    let fix = "pass --allow-account, --allow-vouched-by, --allow-anyone or --issuers-file";
-    let policy = admits_nobody.then(|| Finding::warning(CHECK, "no account can sign in", fix));
-    check_port(config, issuers).into_iter().chain(policy).collect()
 }
 
 pub(super) fn check_port(config: &Config, issuers: &Issuers) -> Option<Finding> {

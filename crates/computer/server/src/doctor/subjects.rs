@@ -13,12 +13,11 @@ pub(super) fn dns_names(config: &Config) -> Vec<Name> {
 
 /// Returns the names that users need. `*.` marks a wildcard.
 fn public_names(config: &Config) -> Vec<String> {
-    let gateway_urls =
-        config.gateway.iter().flat_map(|gateway| [&gateway.public_url, &gateway.public_api_url]).flatten();
+    let gateway_urls = config.gateway.public_url.iter().chain(&config.gateway.public_api_url);
     let own_link_relay = config.relays.link.as_deref();
     let mut names: Vec<String> =
         gateway_urls.chain(own_link_relay).filter_map(Url::domain).map(str::to_owned).collect();
-    names.extend(config.ingress.iter().filter_map(|ingress| Some(format!("*.{}", ingress.domain.as_ref()?))));
+    names.extend(config.ingress.domain.iter().map(|domain| format!("*.{domain}")));
     names.extend(config.relays.ingress.iter().flat_map(|url| [url.domain().to_owned(), format!("*.{}", url.domain())]));
     names.retain(|name| !probe::is_localhost(name));
     names.dedup();
@@ -37,9 +36,8 @@ pub(super) fn ports(config: &Config, api_port: u16) -> Vec<Target> {
     let target = |service, host: &str, port| Target { service, host: host.to_owned(), port, is_api: false };
     let of_url = |service, url: &Url| target(service, probe::host_of(url), url.port_or_known_default().unwrap_or(0));
     let mut targets = Vec::new();
-    if let Some(gateway) = &config.gateway
-        && let Some(url) = gateway.public_url.as_ref().filter(|url| url.scheme() == "https")
-    {
+    let Config { gateway, ingress, .. } = config;
+    if let Some(url) = gateway.public_url.as_ref().filter(|url| url.scheme() == "https") {
         let api = match &gateway.public_api_url {
             Some(api_url) => of_url("the Kubernetes API", api_url),
             None => target("the Kubernetes API", probe::host_of(url), api_port),
@@ -47,13 +45,12 @@ pub(super) fn ports(config: &Config, api_port: u16) -> Vec<Target> {
         targets.extend([of_url("the console", url), Target { is_api: true, ..api }]);
     }
     // The public ports of a reverse proxy are unknown.
-    if let Some(ingress) = config.ingress.as_ref().filter(|ingress| ingress.options.trusted_proxies.is_empty())
+    if ingress.options.trusted_proxies.is_empty()
         && let Some(domain) = &ingress.domain
     {
-        let console = config.gateway.as_ref().map(|gateway| gateway.listen);
         let is_reachable = |address: &std::net::SocketAddr| !address.ip().is_loopback() || probe::is_localhost(domain);
         for address in ingress.listen.iter().filter(|address| address.port() != 0 && is_reachable(address)) {
-            let shared_port = targets.first().filter(|_| console == Some(*address)).map(|console| console.port);
+            let shared_port = targets.first().filter(|_| gateway.listen == *address).map(|console| console.port);
             targets.push(target("Ingresses", &wildcard_sample(domain), shared_port.unwrap_or(address.port())));
         }
     }
@@ -61,13 +58,13 @@ pub(super) fn ports(config: &Config, api_port: u16) -> Vec<Target> {
 }
 
 pub(super) fn certificate_files(config: &Config) -> Vec<File<'_>> {
-    let gateway = config.gateway.as_ref().and_then(|gateway| {
-        let name = gateway.public_url.as_ref().and_then(|url| url.domain()).map(str::to_owned);
-        Some(File { flag: "--gateway-tls-cert", files: gateway.tls.as_ref()?, name })
+    let gateway = config.gateway.tls.as_ref().map(|files| {
+        let name = config.gateway.public_url.as_ref().and_then(|url| url.domain()).map(str::to_owned);
+        File { flag: "--gateway-tls-cert", files, name }
     });
-    let ingress = config.ingress.as_ref().and_then(|ingress| {
-        let name = ingress.domain.as_ref().map(|domain| format!("*.{domain}"));
-        Some(File { flag: "--ingress-tls-cert", files: ingress.default_certificate.as_ref()?, name })
+    let ingress = config.ingress.default_certificate.as_ref().map(|files| {
+        let name = config.ingress.domain.as_ref().map(|domain| format!("*.{domain}"));
+        File { flag: "--ingress-tls-cert", files, name }
     });
     gateway.into_iter().chain(ingress).collect()
 }

@@ -24,7 +24,6 @@ pub(crate) async fn visitor_key(vault: &dyn Vault) -> Result<Key, vault::Error> 
 
 pub(crate) struct Visitors {
     vault: Arc<dyn Vault>,
-    has_gateway: bool,
     /// The gateway starts after the proxy.
     gateway: OnceLock<gateway::Admission>,
 }
@@ -36,8 +35,8 @@ impl std::fmt::Debug for Visitors {
 }
 
 impl Visitors {
-    pub(super) fn new(vault: Arc<dyn Vault>, has_gateway: bool) -> Arc<Self> {
-        Arc::new(Self { vault, has_gateway, gateway: OnceLock::new() })
+    pub(super) fn new(vault: Arc<dyn Vault>) -> Arc<Self> {
+        Arc::new(Self { vault, gateway: OnceLock::new() })
     }
 
     /// Lets members sign in.
@@ -45,12 +44,8 @@ impl Visitors {
         self.gateway.get_or_init(|| gateway);
     }
 
-    /// Returns `None` if the server has no gateway.
-    fn started_gateway(&self) -> Result<Option<&gateway::Admission>, BoxError> {
-        match self.gateway.get() {
-            None if self.has_gateway => Err("the gateway has not started yet".into()),
-            gateway => Ok(gateway),
-        }
+    fn started_gateway(&self) -> Result<&gateway::Admission, BoxError> {
+        self.gateway.get().ok_or_else(|| "the gateway has not started yet".into())
     }
 }
 
@@ -65,12 +60,10 @@ impl ingress::Visitors for Visitors {
     }
 
     async fn check_session(&self, cluster: &Cluster, session: &str) -> Result<Option<Visitor>, BoxError> {
-        let Some(gateway) = self.started_gateway()? else { return Ok(None) };
-        Ok(gateway.check_visitor(cluster, session).await?)
+        Ok(self.started_gateway()?.check_visitor(cluster, session).await?)
     }
 
     async fn check_author(&self, cluster: &Cluster, author: &str) -> Result<bool, BoxError> {
-        let Some(gateway) = self.started_gateway()? else { return Ok(false) };
-        Ok(gateway.check_author(cluster, author).await?)
+        Ok(self.started_gateway()?.check_author(cluster, author).await?)
     }
 }

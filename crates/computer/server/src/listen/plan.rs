@@ -13,17 +13,15 @@ pub(super) type Claim = (Option<Service>, SocketAddr);
 /// Returns each address that serves more than one service, with its routes.
 pub(super) fn shared_ports(config: &Config) -> Result<Vec<(SocketAddr, Routes)>> {
     let api_address = super::choose_address(&config.state_dir.join(files::ADDRESS), config.api.listen);
-    let mut claims = vec![(Some(Service::Api), api_address)];
-    claims.extend(config.gateway.iter().map(|gateway| (Some(Service::Gateway), gateway.listen)));
-    let ingress_addresses = config.ingress.iter().flat_map(|ingress| &ingress.listen);
-    claims.extend(ingress_addresses.map(|address| (Some(Service::Ingress), *address)));
+    let mut claims = vec![(Some(Service::Api), api_address), (Some(Service::Gateway), config.gateway.listen)];
+    claims.extend(config.ingress.listen.iter().map(|address| (Some(Service::Ingress), *address)));
     claims.extend(config.ssh.iter().map(|ssh| (None, ssh.listen)));
     // Each service with port 0 gets a port of its own.
     claims.retain(|(_, address)| address.port() != 0);
     check_collisions(&claims, is_dual_stack())?;
 
-    let api_host = config.gateway.as_ref().map(|gateway| gateway.api_host(api_address)).transpose()?;
-    let api_names: Vec<_> = config.api.names.iter().chain(&api_host).map(|name| normalize(name)).collect();
+    let api_host = config.gateway.api_host(api_address)?;
+    let api_names: Vec<_> = config.api.names.iter().chain([&api_host]).map(|name| normalize(name)).collect();
     let mut ports: Vec<(SocketAddr, Routes)> = Vec::new();
     for &(_, address) in &claims {
         let routes = routes(config, &api_names, |service| claims.contains(&(Some(service), address)));
@@ -41,8 +39,9 @@ fn routes(config: &Config, api_names: &[String], has: impl Fn(Service) -> bool) 
     if has(Service::Api) {
         routes.api = Some([api_names, &apiserver::pki::DEFAULT_SERVING_NAMES.map(str::to_owned)].concat());
     }
-    if let Some(gateway) = config.gateway.as_ref().filter(|_| has(Service::Gateway)) {
-        routes.gateway = Some(normalize(gateway.public_url.as_ref().and_then(Url::host_str).unwrap_or_default()));
+    if has(Service::Gateway) {
+        routes.gateway =
+            Some(normalize(config.gateway.public_url.as_ref().and_then(Url::host_str).unwrap_or_default()));
         routes.link_relay = config.relays.link_host().map(normalize);
         routes.ingress_relay = config.relays.ingress.as_ref().map(|url| normalize(url.domain()));
     }
@@ -51,7 +50,7 @@ fn routes(config: &Config, api_names: &[String], has: impl Fn(Service) -> bool) 
 
 fn check_routes(config: &Config, address: SocketAddr, routes: &Routes, api_names: &[String]) -> Result<()> {
     let Some(console_host) = &routes.gateway else { return Ok(()) };
-    let has_certificate = config.gateway.as_ref().is_some_and(|gateway| gateway.can_terminate_tls(config));
+    let has_certificate = config.gateway.can_terminate_tls(config);
     ensure!(
         has_certificate || config.domain.is_none() || config.certificates.is_some(),
         "--domain must serve HTTPS, but --no-acme leaves it without a certificate. Pass --gateway-tls-cert and \
@@ -79,14 +78,12 @@ fn check_trusted_proxies(config: &Config, address: SocketAddr, routes: &Routes) 
     if routes.api.is_none() && routes.link_relay.is_none() {
         return Ok(());
     }
-    let gateway = config.gateway.as_ref().filter(|_| routes.gateway.is_some());
-    let ingress = config.ingress.as_ref().filter(|_| routes.has_ingress);
-    for (flag, proxies) in [
-        ("--gateway-trusted-proxy", gateway.map(|gateway| &gateway.trusted_proxies)),
-        ("--ingress-trusted-proxy", ingress.map(|ingress| &ingress.options.trusted_proxies)),
+    for (flag, is_on_port, proxies) in [
+        ("--gateway-trusted-proxy", routes.gateway.is_some(), &config.gateway.trusted_proxies),
+        ("--ingress-trusted-proxy", routes.has_ingress, &config.ingress.options.trusted_proxies),
     ] {
         let is_this_host = |ip: &&IpAddr| ip.is_loopback() || address_guard::is_local((**ip, address.port()).into());
-        if let Some(proxy) = proxies.into_iter().flatten().find(is_this_host) {
+        if is_on_port && let Some(proxy) = proxies.iter().find(is_this_host) {
             bail!(
                 "{flag} {proxy} is an address of this host, from which Pods also reach the shared port {address}, so \
                  they could forge X-Forwarded-For. Remove the flag, or give the services behind the proxy their own ports"

@@ -20,8 +20,8 @@ pub(super) struct RelayCertificates {
 
 impl RelayCertificates {
     pub(super) fn load(core: &Core) -> Result<Self> {
-        let of_gateway = core.config.gateway.as_ref().and_then(|gateway| gateway.tls.clone());
-        let of_ingress = core.config.ingress.as_ref().and_then(|ingress| ingress.default_certificate.clone());
+        let of_gateway = core.config.gateway.tls.clone();
+        let of_ingress = core.config.ingress.default_certificate.clone();
         let files = of_gateway.into_iter().chain(of_ingress).map(CertificateFile::load).collect::<Result<_>>()?;
         Ok(Self { files, automatic: core.certificates.clone(), accounts: core.api.server.accounts() })
     }

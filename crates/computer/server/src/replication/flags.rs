@@ -42,17 +42,13 @@ pub(super) fn shared(config: &Config) -> BTreeMap<String, String> {
     }
     let relays = config.link.iter().flat_map(|link| &link.relays);
     add("--link-relay", Some(describe(&relays.map(ToString::to_string).collect())));
-    if let Some(gateway) = &config.gateway {
-        add("--public-url", gateway.public_url.as_ref().map(ToString::to_string));
-        add("--public-api-url", gateway.public_api_url.as_ref().map(ToString::to_string));
-        add("--issuers-file", Some(describe(&json!(config.issuers.fingerprints()))));
-        let collections = config.record_collections.iter().map(ToString::to_string);
-        add("--record-collection", Some(describe(&collections.collect())));
-        add("--atproto-relay-allow-pds", Some(describe(&json!(config.atproto_relay_hosts))));
-    }
-    if let Some(ingress) = &config.ingress {
-        add("--ingress-domain", ingress.domain.clone());
-    }
+    add("--public-url", config.gateway.public_url.as_ref().map(ToString::to_string));
+    add("--public-api-url", config.gateway.public_api_url.as_ref().map(ToString::to_string));
+    add("--issuers-file", Some(describe(&json!(config.issuers.fingerprints()))));
+    let collections = config.record_collections.iter().map(ToString::to_string);
+    add("--record-collection", Some(describe(&collections.collect())));
+    add("--atproto-relay-allow-pds", Some(describe(&json!(config.atproto_relay_hosts))));
+    add("--ingress-domain", config.ingress.domain.clone());
     for root in config.roots() {
         add_fields(&root, &mut flags);
     }

@@ -14,6 +14,10 @@ use store::Store;
 use stored_files::ClustersDirectory;
 
 const CANNOT_JOIN: &str = "cannot join the replicas";
+/// The shared settings of the releases in which these components were optional. A replica takes them from the others,
+/// which refuse one that differs, so that it can join with or without the flags.
+const RETIRED_SETTINGS: [&str; 2] =
+    ["pass --ingress-listen to all replicas or to none", "pass --gateway-listen to all replicas or to none"];
 
 /// Ends a replica's heartbeats with the server. The API server's handlers can keep the replica itself in memory.
 pub(crate) struct Membership {
@@ -40,6 +44,18 @@ impl Membership {
             migration::require_first(first_replica.as_deref(), &own.name).context(CANNOT_JOIN)?;
         }
 
+        let mut admission = Admission::new(store.clone(), &own.name);
+        let table = admission.table().await.context(CANNOT_JOIN)?;
+        for setting in RETIRED_SETTINGS {
+            if table
+                .members
+                .iter()
+                .any(|(name, other)| *name != own.name && other.shared_settings.contains_key(setting))
+            {
+                own.shared_settings.insert(setting.to_owned(), String::new());
+            }
+        }
+
         let mut exclusive_locks = None;
         let mut lock = None;
         if config.volumes.max_cluster_bytes > 0 || config.renting.is_enabled() || config.cloud.is_some() {
@@ -52,8 +68,6 @@ impl Membership {
         }
         let same_flags = SameFlags(own.shared_flags.clone());
 
-        let mut admission = Admission::new(store.clone(), &own.name);
-        let table = admission.table().await.context(CANNOT_JOIN)?;
         // A restart must not wait for other replicas, because this one's clusters are not served meanwhile.
         let previous_run = table.members.get(&own.name);
         let is_restart = previous_run.is_some_and(|run| run.phase == Phase::Ready && run.address == own.address);

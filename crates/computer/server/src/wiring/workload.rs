@@ -2,7 +2,7 @@
 
 use super::Controllers;
 use crate::components::Core;
-use crate::gateway::BoundGateway;
+use crate::gateway::{BoundGateway, OperatorSocket};
 use api::NodeClaim;
 use async_trait::async_trait;
 use controller_runtime::Store;
@@ -26,6 +26,8 @@ pub(crate) struct ShardWorkload {
     core: Core,
     /// The sockets that the process has bound at startup, until the first start uses them.
     first_gateway: Option<BoundGateway>,
+    /// It stays open without a lease, so that commands wait for the next start.
+    socket: OperatorSocket,
     /// How long the work for a departing shard may take to stop before it is cancelled.
     stop_timeout: Duration,
     /// The controllers, and the signal that stops them.
@@ -43,8 +45,16 @@ struct LeaderTasks {
 }
 
 impl ShardWorkload {
-    pub(crate) fn new(core: Core, first_gateway: Option<BoundGateway>, stop_timeout: Duration) -> Self {
-        Self { core, first_gateway, stop_timeout, running: None, leader: None, starting_leader: None }
+    pub(crate) fn new(core: Core, gateway: BoundGateway, socket: OperatorSocket, stop_timeout: Duration) -> Self {
+        Self {
+            core,
+            first_gateway: Some(gateway),
+            socket,
+            stop_timeout,
+            running: None,
+            leader: None,
+            starting_leader: None,
+        }
     }
 
     fn running(&self) -> Result<&(Controllers, Shutdown), BoxError> {
@@ -106,8 +116,8 @@ impl Workload for ShardWorkload {
     async fn start(&mut self, shards: Shards, tasks: &mut TaskSet) -> Result<(), BoxError> {
         let core = &self.core;
         let gateway = match self.first_gateway.take() {
-            Some(bound) => Some(bound),
-            None => BoundGateway::bind(&core.config, &core.ports, core.api.advertised)?,
+            Some(bound) => bound,
+            None => BoundGateway::bind(&core.config, &core.ports, self.socket.clone(), core.api.advertised)?,
         };
         let controllers = core.start_controllers(shards, gateway, tasks).await?;
         if let Some(replica) = core.ownership.replica().cloned() {

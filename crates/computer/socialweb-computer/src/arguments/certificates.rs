@@ -32,7 +32,7 @@ pub(crate) struct CertificateFlags {
     acme_email: Option<String>,
     /// Obtain a wildcard certificate by answering its DNS challenge on this address (repeatable). An NS record must
     /// point _acme-challenge.DOMAIN at this host
-    #[arg(long, value_name = "IP[:PORT]", value_parser = parse_dns_server, requires = "has_ingress")]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = parse_dns_server)]
     pub(crate) acme_dns_listen: Vec<SocketAddr>,
     /// Obtain a wildcard certificate through dynamic updates (RFC 2136) of this primary DNS server
     #[arg(long, value_name = "HOST[:PORT]", requires = "acme_dns_key_file")]

@@ -7,13 +7,11 @@ use server::config::Domain;
 /// Leaves room for `vms.` and a label of 63 characters in a DNS name of 253 characters.
 const MAX_DOMAIN_LENGTH: usize = 185;
 
-// Each group holds a flag and `--domain`, which derives that flag's value. Other flags require the group.
+// The group holds `--public-url` and `--domain`, which derives its value. Other flags require the group.
 #[derive(Args, Clone, Debug)]
 #[command(
     next_help_heading = "Domain",
-    group(ArgGroup::new("has_gateway").args(["gateway_listen", "domain"]).multiple(true)),
     group(ArgGroup::new("has_public_url").args(["public_url", "domain"]).multiple(true)),
-    group(ArgGroup::new("has_ingress").args(["ingress_listen", "domain"]).multiple(true)),
 )]
 pub(crate) struct DomainFlags {
     /// Serve the console, the Kubernetes API, Ingresses and the relays under this domain, with automatic certificates

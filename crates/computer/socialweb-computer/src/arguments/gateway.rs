@@ -14,9 +14,9 @@ use std::path::PathBuf;
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Gateway")]
-#[group(requires = "has_gateway")]
 pub(crate) struct GatewayFlags {
     /// Serve the web console and the XRPC API on this address. Port 0 is the port of the last run, else a free one
+    /// [default: 127.0.0.1:0]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = units::address)]
     pub(crate) gateway_listen: Option<SocketAddr>,
     /// The URL at which users reach the gateway, such as `https://k8s.example.com`. Required except on loopback
@@ -40,7 +40,7 @@ pub(crate) struct GatewayFlags {
     /// Requests per second of one client address, and of one account
     #[arg(long, value_name = "N", default_value = "50")]
     pub(crate) gateway_rate_limit: NonZeroU32,
-    /// Let this handle or DID sign in. Without an --allow flag, no account can
+    /// Let this handle or DID sign in. Without an --allow flag, only the operator can
     #[arg(long = "allow-account", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input)]
     pub(crate) allowed_accounts: Vec<AtIdentifier>,
     /// Let this handle or DID sign in, and every account that it vouches for

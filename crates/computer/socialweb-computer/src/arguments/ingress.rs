@@ -16,29 +16,29 @@ const DNS_PORT: u16 = 53;
 #[command(next_help_heading = "Ingress")]
 pub(crate) struct IngressFlags {
     /// Serve Ingresses over HTTP and HTTPS on this address (repeatable). Port 0 is the port of the last run, else a
-    /// free one
+    /// free one [default: 127.0.0.1:0]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = units::address)]
     pub(crate) ingress_listen: Vec<SocketAddr>,
     /// The domain in which each cluster gets a subdomain. Required except on loopback [default: localhost]
-    #[arg(long, value_name = "DOMAIN", value_parser = parse_domain, requires = "has_ingress")]
+    #[arg(long, value_name = "DOMAIN", value_parser = parse_domain)]
     pub(crate) ingress_domain: Option<String>,
     /// The certificate chain (PEM) for hosts without a TLS Secret, usually a wildcard. It is reloaded every minute
-    #[arg(long, value_name = "FILE", value_parser = existing_file, requires_all = ["ingress_tls_key", "has_ingress"])]
+    #[arg(long, value_name = "FILE", value_parser = existing_file, requires = "ingress_tls_key")]
     pub(crate) ingress_tls_cert: Option<PathBuf>,
     /// The certificate's private key (PEM)
     #[arg(long, value_name = "FILE", value_parser = existing_file, requires = "ingress_tls_cert")]
     pub(crate) ingress_tls_key: Option<PathBuf>,
     /// A reverse proxy whose X-Forwarded headers are passed on to applications
-    #[arg(long, value_name = "IP", requires = "has_ingress")]
+    #[arg(long, value_name = "IP")]
     pub(crate) ingress_trusted_proxy: Vec<IpAddr>,
     /// The HTTPS port of the reverse proxy through which visitors reach the Ingresses. Clusters' URLs then use it
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), requires = "ingress_trusted_proxy")]
     pub(crate) ingress_public_port: Option<u16>,
     /// Give accounts no new short names, such as shop.DOMAIN
-    #[arg(long, requires = "has_ingress")]
+    #[arg(long)]
     pub(crate) no_short_names: bool,
     /// Let tenants serve their own domains, which they prove with a TXT record
-    #[arg(long, requires = "has_ingress")]
+    #[arg(long)]
     allow_tenant_domains: bool,
     /// The recursive DNS server that looks up these records [default: the host's]
     #[arg(long, value_name = "IP[:PORT]", value_parser = parse_dns_server, requires = "allow_tenant_domains")]
@@ -47,7 +47,7 @@ pub(crate) struct IngressFlags {
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = value_parser!(u16).range(1..=200))]
     account_max_domains: u16,
     /// The TCP ports for LoadBalancer Services, such as 20000-20999, on the first --ingress-listen address
-    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_port_range, requires = "has_ingress")]
+    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_port_range)]
     pub(crate) load_balancer_ports: Option<RangeInclusive<u16>>,
     /// Maximum LoadBalancer ports of one account, or of one of the operator's clusters
     #[arg(long, value_name = "N", default_value_t = 8)]

@@ -193,7 +193,7 @@ mod tests {
             ("--market-preset public --domain example.test", false),
             ("", false),
         ] {
-            let line = format!("serve --gateway-listen 127.0.0.1:0 {flags}");
+            let line = format!("serve {flags}");
             let command = crate::serve::service::flags(host::ServerKind::Gateway);
             let matches = command.try_get_matches_from(line.split_whitespace()).unwrap();
             let options = ServeOptions::from_arg_matches(&matches).unwrap();

@@ -18,16 +18,16 @@ const SHORT_LIFETIME_SECONDS: u32 = 300;
 #[command(next_help_heading = "Compute market")]
 pub(crate) struct RentingFlags {
     /// Use the relays, streams and discovery of this market, unless a flag sets them. Enables renting
-    #[arg(long, value_name = "NAME", requires = "has_gateway")]
+    #[arg(long, value_name = "NAME")]
     pub(crate) market_preset: Option<MarketPreset>,
     /// An AT Protocol relay that lists bidders and streams their records. Enables renting
-    #[arg(long = "market-relay", value_name = "URL", requires = "has_gateway", value_parser = super::gateway::parse_origin)]
+    #[arg(long = "market-relay", value_name = "URL", value_parser = super::gateway::parse_origin)]
     pub(crate) market_relays: Vec<Url>,
     /// A Jetstream server to stream records from, instead of the relays
     #[arg(long = "market-jetstream", value_name = "URL")]
     pub(crate) market_jetstreams: Vec<Url>,
     /// The handle or DID of a bidder to invite even if no relay lists it. Enables renting
-    #[arg(long = "market-bidder", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input, requires = "has_gateway")]
+    #[arg(long = "market-bidder", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input)]
     pub(crate) market_bidders: Vec<AtIdentifier>,
     /// The provider for accounts' clusters that do not set --node-provider: local, market or local-first
     #[arg(long, value_name = "PROVIDER", default_value = "local")]

@@ -13,7 +13,8 @@ use atproto::{HandleResolution, HttpOptions, ResolverOptions, Url};
 use gateway::TlsFiles;
 use jiff::SignedDuration;
 use server::config::{
-    ApiConfig, AuditConfig, Config, GatewayConfig, ImageConfig, IngressConfig, RentingConfig, ReplicaConfig,
+    ApiConfig, AuditConfig, Config, DEFAULT_LISTEN, GatewayConfig, ImageConfig, IngressConfig, RentingConfig,
+    ReplicaConfig,
 };
 use server_base::agent::{AgentConfig, EmbeddedAgent};
 use server_base::log::LogConfig;
@@ -208,11 +209,11 @@ fn clusters(flags: &ServeOptions) -> clusters::Options {
     }
 }
 
-fn ingress(flags: IngressFlags) -> Option<IngressConfig> {
-    (!flags.ingress_listen.is_empty()).then(|| IngressConfig {
+fn ingress(flags: IngressFlags) -> IngressConfig {
+    IngressConfig {
         tenant_domains: flags.tenant_domains(),
         public_port: flags.ingress_public_port,
-        listen: flags.ingress_listen,
+        listen: if flags.ingress_listen.is_empty() { vec![DEFAULT_LISTEN] } else { flags.ingress_listen },
         domain: flags.ingress_domain,
         default_certificate: tls_files(flags.ingress_tls_cert, flags.ingress_tls_key),
         options: ingress::Options {
@@ -222,12 +223,12 @@ fn ingress(flags: IngressFlags) -> Option<IngressConfig> {
             max_connections_per_tenant: flags.account_max_connections.into(),
             ..ingress::Options::default()
         },
-    })
+    }
 }
 
-fn gateway(flags: GatewayFlags) -> Option<GatewayConfig> {
-    Some(GatewayConfig {
-        listen: flags.gateway_listen?,
+fn gateway(flags: GatewayFlags) -> GatewayConfig {
+    GatewayConfig {
+        listen: flags.gateway_listen.unwrap_or(DEFAULT_LISTEN),
         public_url: flags.public_url,
         public_api_url: flags.public_api_url,
         tls: tls_files(flags.gateway_tls_cert, flags.gateway_tls_key),
@@ -249,7 +250,7 @@ fn gateway(flags: GatewayFlags) -> Option<GatewayConfig> {
             token_refresh_interval: flags.token_refresh_interval.map(seconds),
             ..gateway::Limits::default()
         },
-    })
+    }
 }
 
 pub(super) fn resolver(plc_url: Url, handle_resolver: Option<Url>) -> ResolverOptions {

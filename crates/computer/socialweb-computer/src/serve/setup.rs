@@ -39,7 +39,8 @@ struct NameServerRecord {
 impl Setup {
     /// Returns `None` without `--domain`. `host_addresses` are the public addresses of this host.
     pub(crate) fn new(config: &Config, host_addresses: &[IpAddr]) -> Option<Self> {
-        let (domain, gateway, ingress) = (config.domain.as_ref()?, config.gateway.as_ref()?, config.ingress.as_ref()?);
+        let Config { gateway, ingress, .. } = config;
+        let domain = config.domain.as_ref()?;
         let url = gateway.public_url.as_ref()?;
         let listening = gateway.listen.ip();
         let is_served = |address: &IpAddr| {
@@ -68,8 +69,12 @@ impl Setup {
         );
 
         let mut advice = Vec::new();
-        if gateway.admits_nobody() && !config.issuers.has_rules() {
-            advice.push("No account can sign in yet. Add --allow-account with your handle.".to_owned());
+        if !config.admits_accounts() {
+            advice.push(
+                "Only you can sign in, with the link from `socialweb-computer console`. Add --allow-account or \
+                 --issuers-file to admit others."
+                    .to_owned(),
+            );
         }
         if pages.is_none() && !gateway.sign_in.vouched_by.is_empty() {
             advice.push(format!(

@@ -104,6 +104,30 @@ fn the_check_rejects_what_the_server_would_reject() {
 }
 
 #[test]
+fn the_gateway_and_the_ingress_proxy_need_no_address() {
+    let config = Directory::with_file("").serve(&["--allow-account=a.test", "--load-balancer-ports=20000"]).unwrap();
+    config.validate().unwrap();
+    let loopback = "127.0.0.1:0".parse().unwrap();
+    assert_eq!(config.gateway.listen, loopback);
+    assert_eq!(config.ingress.listen, [loopback]);
+}
+
+#[test]
+fn only_a_flag_that_admits_accounts_makes_a_server_shared() {
+    for (keys, expected) in [
+        ("", false),
+        ("gateway-listen = '127.0.0.1:8788'", false),
+        ("domain = 'a.test'", false),
+        ("allow-account = 'a.test'", true),
+        ("allow-vouched-by = 'a.test'", true),
+        ("allow-anyone = true", true),
+        ("operator-account = 'a.test'", true),
+    ] {
+        assert_eq!(Directory::with_file(keys).serve(&[]).unwrap().admits_accounts(), expected, "{keys}");
+    }
+}
+
+#[test]
 fn the_check_rejects_the_state_directory_of_another_store() {
     let directory = Directory::with_file("store = 'postgres://app@127.0.0.1/app'");
     std::fs::create_dir_all(directory.path("state/store")).unwrap();
@@ -143,15 +167,15 @@ fn the_check_rejects_an_unusable_firecracker() {
 #[test]
 fn flags_replace_the_keys_of_the_file() {
     let directory = Directory::with_file(
-        "gateway-listen = '127.0.0.1:1'\nhold = '5m'\nevent-ttl = 7\nname = ['a', 'b']\nauthentication-config = 'a'",
+        "domain = 'a.test'\nhold = '5m'\nevent-ttl = 7\nname = ['a', 'b']\nauthentication-config = 'a'",
     );
-    // `--allow-anyone` requires `--gateway-listen`, which only the file has.
-    let flags = ["--allow-anyone", "--hold=1m", "--name=c", "--name=d", "--encryption-key-file=key"];
+    // `--pages-domain` requires `--domain`, which only the file has.
+    let flags = ["--pages-domain=b.test", "--hold=1m", "--name=c", "--name=d", "--encryption-key-file=key"];
     let config = directory.serve(&flags).unwrap();
     assert_eq!(config.clusters.scaling.hold_seconds, 60);
     assert_eq!(config.api.options.event_lifetime.as_secs(), 7);
     assert_eq!(config.api.names, ["c", "d"]);
-    assert!(config.gateway.unwrap().sign_in.anyone);
+    assert_eq!(config.ingress.domain.as_deref(), Some("b.test"));
     // The server changes to the file's directory, which must not affect the path in a flag.
     assert_eq!(config.storage.key_file, Some(std::env::current_dir().unwrap().join("key")));
     assert_eq!(config.api.options.authentication_config, Some("a".into()));
@@ -159,8 +183,8 @@ fn flags_replace_the_keys_of_the_file() {
 
 #[test]
 fn a_required_flag_must_be_on_the_command_line_or_in_the_file() {
-    assert_error(Directory::with_file("").serve(&["--allow-anyone"]).map(drop), "keys are missing: gateway-listen");
-    let error = arguments::parse(["socialweb-computer", "serve", "--allow-anyone"].map(OsString::from)).err().unwrap();
+    assert_error(Directory::with_file("").serve(&["--atproto-relay"]).map(drop), "keys are missing: domain");
+    let error = arguments::parse(["socialweb-computer", "serve", "--atproto-relay"].map(OsString::from)).err().unwrap();
     assert_eq!(error.kind(), clap::error::ErrorKind::MissingRequiredArgument);
 }
 

@@ -1,4 +1,4 @@
-use crate::{GatewayProfile, GatewaySpec, Root, Runtime, names};
+use crate::{GatewaySpec, Root, Runtime, names};
 use async_trait::async_trait;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError, Client, Transport};
@@ -26,8 +26,7 @@ impl Transport for FullDisk {
 
 /// Starts a Gateway. Returns whether its nodes are suspended, and whether it may call the vault.
 async fn start(server: FullDisk) -> (bool, bool) {
-    let profile = GatewayProfile { gateway_listen: Some("127.0.0.1:0".into()), ..GatewayProfile::default() };
-    let runtime = Runtime::new(vec![Root::Gateway(GatewaySpec { profile, ..GatewaySpec::default() })], None);
+    let runtime = Runtime::new(vec![Root::Gateway(GatewaySpec::default())], None);
     runtime.attach(Client::new(Arc::new(server), "root"), &mut TaskSet::new(Shutdown::new())).await;
     let link = runtime.component(names::GATEWAY).unwrap().link_to(names::VAULT);
     (runtime.component(names::NODES).unwrap().spec().suspend, link.check().is_ok())

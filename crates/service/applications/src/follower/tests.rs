@@ -15,8 +15,7 @@ struct Replica {
 impl Replica {
     fn declare(client: &Client, account: &str) -> Self {
         let sign_in = SignIn { accounts: vec![account.parse().unwrap()], ..SignIn::default() };
-        let mut root = GatewaySpec { sign_in: Some(sign_in), ..GatewaySpec::default() };
-        root.profile.gateway_listen = Some("127.0.0.1:0".into());
+        let root = GatewaySpec { sign_in: Some(sign_in), ..GatewaySpec::default() };
         let runtime = Runtime::new(vec![Root::Gateway(root)], None);
         Self { runtime, client: client.clone(), tasks: TaskSet::new(Shutdown::new()) }
     }

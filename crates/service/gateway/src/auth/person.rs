@@ -70,9 +70,9 @@ impl Caller {
         Ok(person.map(|person| self.gateway.options.issuers.end_of(&person, level)))
     }
 
-    /// Returns the time until which the session works. A service token has none.
+    /// Returns the time until which the session works. A service token and the socket have none.
     pub(crate) async fn session_end(&self) -> Result<Option<Timestamp>> {
-        let Some(session) = &self.session else { return Ok(None) };
+        let Some(session) = self.session.as_ref().filter(|session| !session.is_of_socket()) else { return Ok(None) };
         let deadline = self.sign_in_deadline().await?;
         Ok(Some(deadline.map_or(session.expires_at, |deadline| deadline.min(session.expires_at))))
     }

@@ -82,6 +82,9 @@ fn resources(amounts: Resources) -> Value {
 
 /// `deleteSession`: signs the caller out.
 pub(crate) async fn delete_session(Call { caller, .. }: Call) -> Result<Value> {
+    if caller.uses_socket() {
+        return Err(ErrorKind::Forbidden.with("the server's own host needs no sign-in, so it cannot be signed out"));
+    }
     let _lock = caller.gateway.lock_account(&caller.account.did).await;
     end_sessions(&caller, caller.session.as_slice()).await
 }

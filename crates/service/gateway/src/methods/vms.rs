@@ -150,7 +150,8 @@ pub(crate) async fn connect_tunnel(Call { caller, input }: Call) -> Result<Value
     let (gateway, rentals, rental) = (&caller.gateway, caller.rentals()?, caller.vm(input.parse()?)?);
     let Offer { tag, sdp, stun_server } = input.parse()?;
     let limit = gateway.options.limits.terminals_per_account;
-    let _permit = gateway.terminals.try_acquire(&caller.account.did, limit, "terminals and pending tunnel offers")?;
+    let _permit =
+        caller.lease(&gateway.terminals, &caller.account.did, limit, "terminals and pending tunnel offers")?;
     let answer = gateway.shutdown.unless_triggered(rentals.connect_tunnel(&rental.id, &tag, sdp, stun_server)).await;
     let answer = answer.ok_or_else(|| ErrorKind::ClusterUnavailable.with("the gateway is shutting down; try again"))?;
     Ok(json!({"sdp": answer.map_err(rental_error)?}))

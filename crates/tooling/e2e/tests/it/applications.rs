@@ -139,11 +139,11 @@ mod long {
 
     #[test]
     fn a_gateway_reports_its_listeners_follows_its_flags_and_stays_suspended() -> Result<()> {
-        let flags = ["--ingress-listen=127.0.0.1:0"];
+        let flags = ["--ingress-listen=127.0.0.1:0", "--ingress-listen=127.0.0.2:0"];
         let mut env = TestEnv::with_mode(Mode::ChildProcess, &flags)?;
         let root = env.root_kubectl();
         let gateway = wait_for_phase(&root, GATEWAY, "Running")?;
-        for exposure in ["api", "ingress-0"] {
+        for exposure in ["api", "gateway", "ingress-0", "ingress-1"] {
             let address = &gateway["status"]["addresses"][exposure];
             TcpStream::connect(string(address)?).with_context(|| format!("{exposure} is at {address}"))?;
             wait_for(&root, &format!("exposure/{exposure}"), |object| object["status"]["address"] == *address)?;
@@ -152,7 +152,7 @@ mod long {
             api["status"]["endpoints"] == json!([gateway["status"]["addresses"]["api"]])
         })?;
         let table = root.output(&["get", "applications"])?;
-        ensure!(table.contains("4/4") && table.contains("ingress-to-nodes"), "{table}");
+        ensure!(table.contains("5/5") && table.contains("ingress-to-nodes"), "{table}");
         assert_eq!(root.get("component/ingress")?["metadata"]["ownerReferences"][0]["uid"], gateway["metadata"]["uid"]);
 
         patch(&root, "exposure/ingress-0", json!({"listen": "127.0.0.1:1"}))?;
@@ -168,15 +168,16 @@ mod long {
         root.run_with(&["create", "-f", "-"], component.to_string())?
             .expect_error("renders each Component from a root")?;
 
-        // The restart omits the Ingress proxy, and keeps the suspension.
+        // The restart omits the second address of the Ingress proxy, and keeps the suspension.
         patch(&root, GATEWAY, json!({"suspend": true}))?;
         env.crash();
         env.set_flags(&[]);
         env.start()?;
-        wait_for(&root, GATEWAY, |gateway| gateway["status"]["readyComponents"] == "3/3")?;
+        wait_for(&root, GATEWAY, |gateway| gateway["status"]["readyComponents"] == "5/5")?;
         wait_for_phase(&root, GATEWAY, "Suspended")?;
-        let names = root.names(&["applications"])?;
-        ensure!(names.iter().all(|name| !name.contains("ingress")), "{names:?}");
+        until("the removal of the Exposure", WAIT_TIMEOUT, || {
+            Ok(root.names(&["applications"])?.iter().all(|name| !name.contains("ingress-1")))
+        })?;
         let tenant = env.cluster("app", &[])?;
         create_pod(&tenant)?;
         wait_for_event(&tenant, "NotTriggerScaleUp", "spec.suspend of the Gateway")?;

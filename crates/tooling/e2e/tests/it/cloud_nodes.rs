@@ -291,9 +291,9 @@ fn flags_that_would_waste_money_are_refused() -> Result<()> {
         ("--cloud=hetzner --cloud-max-hourly-cost=5EUR", "without a currency"),
         ("--cloud=hetzner --cloud-max-nodes=1", "needs --cloud-region"),
         ("--cloud=command --cloud-max-nodes=1", "--cloud-command"),
-        (capped, "needs a gateway"),
+        (capped, "needs a link relay"),
         (&format!("{capped} --cloud-account=alice.test"), "must be a DID"),
-        (&format!("{capped} --gateway-listen=127.0.0.1:0 --link-relay=http://127.0.0.1:1"), "from a loopback address"),
+        (&format!("{capped} --link-relay=http://127.0.0.1:1"), "from a loopback address"),
     ] {
         let message = refusal(line)?;
         assert!(message.contains(expected), "{line}: {message}");

@@ -2,6 +2,7 @@
 
 use crate::volumes::{claim, pod, shell, start};
 use anyhow::{Context, Result, ensure};
+use e2e::gateway::{GatewayEnv, User};
 use e2e::{Artifacts, Kubectl, TestEnv};
 use os_linux::namespace::{Namespace, within_new};
 use serde_json::{Value, json};
@@ -189,7 +190,7 @@ fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
         Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
     };
     let network = e2e::gateway::local_network()?;
-    let (gateway, plc) = ("--gateway-listen=127.0.0.1:0", format!("--plc-url={}", network.plc_url()));
+    let (gateway, plc) = ("--allow-anyone", format!("--plc-url={}", network.plc_url()));
     let bidder = format!(
         "bidder run --cpus=1 --memory=1Gi --disk=20Gi --local-repository=127.0.0.1:0 --link-relay={}",
         network.relay_url()
@@ -207,7 +208,21 @@ fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
         let flags = [flags, &["--no-prepare"]].concat();
         TestEnv::launched_by(artifacts.clone(), &WITHOUT_NAMESPACES, &flags)?.teardown()?;
     }
-    Ok(())
+
+    // An edit cannot admit an account either, and the stored edit prevents an unconfined start.
+    let user = User::create(&network, "user.test")?;
+    let flags = ["--no-prepare", &plc, "--atproto-allow-network=127.0.0.0/8"];
+    let mut gateway = GatewayEnv::connect(TestEnv::launched_by(artifacts.clone(), &WITHOUT_NAMESPACES, &flags)?)?;
+    let root = gateway.env.root_kubectl();
+    crate::applications::patch(&root, "gateway/gateway", json!({"signIn": {"anyone": true}}))?;
+    let status = crate::applications::wait_for_phase(&root, "gateway/gateway", "Degraded")?["status"].to_string();
+    ensure!(status.contains("would run other people's VMs"), "{status}");
+    assert_eq!(gateway.outcome(&user.tokens(), "listClusters", &json!({}))?, "403 Forbidden");
+    gateway.env.stop()?;
+    ensure!(gateway.env.start().is_err(), "an unconfined server has started with accounts");
+    gateway.env.set_flags(&["--no-prepare", &plc, "--allow-unconfined-vms"]);
+    gateway.env.start()?;
+    gateway.env.teardown()
 }
 
 #[test]

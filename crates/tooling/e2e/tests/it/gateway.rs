@@ -16,6 +16,7 @@ mod objects;
 mod operators;
 mod serving;
 mod sessions;
+pub(crate) mod socket;
 mod usage;
 mod webhooks;
 

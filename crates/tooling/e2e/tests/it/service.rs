@@ -217,6 +217,8 @@ mod long {
         for (name, site) in [("the Ingress", shop.ingress.clone()), ("the LoadBalancer", balancer.clone())] {
             load.add(name, move || site.expect("/", 200, "version 1"));
         }
+        let state = host.state("gateway");
+        load.add("the gateway's socket", move || crate::gateway::socket::check_health(&state));
         let expect_serving = |release: &str| {
             host.expect_release(release)?;
             traffic.expect_no_errors()?;

@@ -27,20 +27,16 @@ struct ServeArguments {
     options: ServeOptions,
 }
 
-/// Parses the server's flags, with the gateway and the Ingress controller enabled. A later flag overrides an earlier one.
+/// Parses the server's flags. A later flag overrides an earlier one.
 fn parse_serve_flags(flags: &[String]) -> Result<ServeOptions, clap::Error> {
     let prefix = [
         "socialweb-computer dev up --",
-        "--gateway-listen=127.0.0.1:0",
         "--ssh-listen=127.0.0.1:0",
         "--atproto-allow-network=127.0.0.1/32",
         // The sample accounts are the developer's own.
         "--allow-unconfined-vms",
     ];
-    // This flag is repeatable, so a later one would add an address instead of replacing the default.
-    let has_ingress_address = flags.iter().any(|flag| flag.starts_with("--ingress-listen"));
-    let ingress_address = (!has_ingress_address).then_some("--ingress-listen=127.0.0.1:0");
-    let arguments = prefix.into_iter().chain(ingress_address).chain(flags.iter().map(String::as_str));
+    let arguments = prefix.into_iter().chain(flags.iter().map(String::as_str));
     Ok(ServeArguments::try_parse_from(arguments)?.options)
 }
 
@@ -66,10 +62,8 @@ pub(super) async fn run(
     let mut config = serve::server_config(&environment.server_paths, flags)?;
     config.renting.ingress_relay.get_or_insert_with(|| ingress_relay.url().clone());
     // Unless the flags set a sign-in policy, allow the local network's accounts.
-    if let Some(gateway) = &mut config.gateway
-        && !gateway.has_sign_in_policy()
-    {
-        gateway.sign_in.accounts = record.accounts.iter().map(|account| account.did.clone().into()).collect();
+    if !config.gateway.sign_in.has_policy() {
+        config.gateway.sign_in.accounts = record.accounts.iter().map(|account| account.did.clone().into()).collect();
     }
     let application = declare_network(&config, &record);
     application.report_address(names::INGRESS_RELAY, ingress_relay.local_addr());
@@ -146,19 +140,4 @@ async fn bind(url: &mut String) -> Result<Listener> {
     };
     *url = atproto::http::origin(&listener.url);
     Ok(listener)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::parse_serve_flags;
-
-    #[test]
-    fn ingress_flags_work_with_the_default_address_and_can_replace_it() {
-        for (flag, address) in
-            [("--load-balancer-ports=20000-20003", "127.0.0.1:0"), ("--ingress-listen=127.0.0.1:80", "127.0.0.1:80")]
-        {
-            let options = parse_serve_flags(&[flag.to_owned()]).unwrap();
-            assert_eq!(options.ingress.ingress_listen, [address.parse().unwrap()]);
-        }
-    }
 }

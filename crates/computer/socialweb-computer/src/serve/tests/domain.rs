@@ -18,7 +18,7 @@ fn config(flags: &str) -> Config {
 
 /// Returns the URLs of the console, the API and the two relays.
 fn urls(config: &Config) -> [String; 4] {
-    let gateway = config.gateway.as_ref().unwrap();
+    let gateway = &config.gateway;
     let link_relay: &atproto::Url = &config.link.as_ref().unwrap().relays[0];
     let [console, api, link] =
         [gateway.public_url.as_ref().unwrap(), gateway.public_api_url.as_ref().unwrap(), link_relay]
@@ -40,8 +40,8 @@ fn a_domain_without_acme_needs_certificate_files() {
 fn the_domain_alone_configures_a_public_server() {
     let config = config("");
     let [https, http] = [443, 80].map(|port| SocketAddr::new(all_addresses(), port));
-    let ingress = config.ingress.as_ref().unwrap();
-    assert_eq!((config.api.listen, config.gateway.as_ref().unwrap().listen), (Some(https), https));
+    let ingress = &config.ingress;
+    assert_eq!((config.api.listen, config.gateway.listen), (Some(https), https));
     assert_eq!(ingress.listen, [https, http]);
     assert_eq!(ingress.domain.as_deref(), Some("k8s.example.test"));
     assert_eq!(urls(&config), expected_urls(""));
@@ -55,11 +55,11 @@ fn explicit_flags_replace_derived_values() {
     let moved = config("--gateway-listen 127.0.0.1:8443 --ingress-listen 127.0.0.1:8080");
     assert_eq!(urls(&moved), expected_urls(":8443"));
     assert_eq!(moved.api.listen.unwrap().port(), 8443);
-    assert_eq!(moved.ingress.unwrap().listen.iter().map(SocketAddr::port).collect::<Vec<_>>(), [8443, 8080]);
+    assert_eq!(moved.ingress.listen.iter().map(SocketAddr::port).collect::<Vec<_>>(), [8443, 8080]);
 
     assert_eq!(urls(&config("--gateway-listen :8443 --public-url https://k8s.example.test")), expected_urls(""));
     assert_eq!(urls(&config("--listen :6443"))[1], "https://api.k8s.example.test:6443");
-    assert_eq!(config("--gateway-listen 203.0.113.5:443").ingress.unwrap().listen[1].to_string(), "203.0.113.5:80");
+    assert_eq!(config("--gateway-listen 203.0.113.5:443").ingress.listen[1].to_string(), "203.0.113.5:80");
 
     let external = config("--link-relay https://link.test --ingress-relay https://vms.test");
     assert_eq!(urls(&external)[2..], ["https://link.test", "https://vms.test"]);
@@ -67,13 +67,13 @@ fn explicit_flags_replace_derived_values() {
 
     let pages = config("--pages-domain pages.test");
     assert_eq!(urls(&pages)[3], "https://vms.pages.test");
-    assert_eq!(pages.ingress.unwrap().domain.as_deref(), Some("pages.test"));
+    assert_eq!(pages.ingress.domain.as_deref(), Some("pages.test"));
 }
 
 #[test]
 fn the_domain_satisfies_the_flags_that_need_a_listener_or_a_relay() {
     let flags = "--allow-anyone --market-relay https://relay.test --load-balancer-ports 20000-20009 --link-udp :4000";
-    assert!(config(flags).gateway.unwrap().sign_in.anyone);
+    assert!(config(flags).gateway.sign_in.anyone);
     let words = format!("socialweb-computer serve --domain a.test {flags}");
     crate::arguments::parse(words.split(' ').map(Into::into)).map(drop).unwrap();
 }
@@ -164,7 +164,6 @@ fn a_port_that_pods_reach_trusts_no_proxy_on_this_host() {
 #[test]
 fn install_takes_the_flags_of_serve_and_checks_their_values() {
     let parse = |flags: &str| crate::arguments::parse(format!("socialweb-computer {flags}").split(' ').map(Into::into));
-    // `--allow-account` requires a key that the installed file may have.
     let (_, parsed) = parse("service install gateway --allow-account a.test,b.test --no-prepare").unwrap();
     let Command::Service(ServiceCommand::Install(options)) = parsed else { panic!("{parsed:?}") };
     let accounts = Setting::new("allow-account", vec!["a.test".to_owned(), "b.test".to_owned()]);

@@ -7,13 +7,13 @@ const BIDDER: &str = "cpus = 1\nmemory = '1Gi'\ndisk = '20Gi'\naccount = 'host.t
 
 #[test]
 fn a_gateway_takes_only_the_missing_servers_from_the_preset() {
-    let config = Directory::with_file("gateway-listen = '127.0.0.1:0'").serve(&[]).unwrap();
+    let config = Directory::with_file("").serve(&[]).unwrap();
     let renting = config.renting;
     assert!(config.link.is_none() && renting.sources.relays.is_empty() && renting.sources.jetstreams.is_empty());
     assert!(renting.ingress_relay.is_none() && renting.stun_server.is_none());
 
     let directory = Directory::with_file("market-preset = 'public'\nstun-server = 'own.test:1'");
-    let config = directory.serve(&["--gateway-listen=127.0.0.1:0", "--market-jetstream=wss://own.test"]).unwrap();
+    let config = directory.serve(&["--market-jetstream=wss://own.test"]).unwrap();
     assert_eq!(config.renting.sources.relays, ["https://relay.mini-cloud-0002.chadig.com".parse().unwrap()]);
     assert_eq!(config.renting.sources.jetstreams, ["wss://own.test".parse().unwrap()]);
     assert_eq!(config.renting.stun_server.unwrap(), "own.test:1");

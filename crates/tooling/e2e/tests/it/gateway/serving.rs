@@ -23,7 +23,6 @@ fn an_https_gateway_signs_in_as_a_confidential_client_and_issues_public_kubeconf
     let pem = files.path().join("gateway.pem");
     std::fs::write(&pem, certified.cert.pem() + &certified.signing_key.serialize_pem())?;
     let flags = [
-        "--gateway-listen=127.0.0.1:0",
         "--public-url=https://gateway.test",
         "--public-api-url=https://api.test:6443",
         "--allow-anyone",
@@ -72,17 +71,15 @@ fn an_https_gateway_signs_in_as_a_confidential_client_and_issues_public_kubeconf
 }
 
 #[test]
-fn unsafe_or_incomplete_flags_are_rejected() -> Result<()> {
+fn unsafe_flags_are_rejected() -> Result<()> {
     let env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
     env.crash();
     let agent = format!("--agent={}", Artifacts::from_environment()?.agent.display());
-    let loopback = "--gateway-listen=127.0.0.1:0";
     for (flags, expected) in [
         (&["--gateway-listen=0.0.0.0:0"][..], "plain HTTP only on 127.0.0.1"),
-        (&[loopback, "--public-url=http://gateway.test"], "plain HTTP only on 127.0.0.1"),
-        (&[loopback, "--public-url=https://gateway.test/a"], "without a path"),
-        (&[loopback, "--public-url=https://gateway.test"], "kubeconfigs would not work"),
-        (&["--allow-anyone"], "--gateway-listen"),
+        (&["--public-url=http://gateway.test"], "plain HTTP only on 127.0.0.1"),
+        (&["--public-url=https://gateway.test/a"], "without a path"),
+        (&["--public-url=https://gateway.test"], "kubeconfigs would not work"),
     ] {
         let error = env.run(&[&["serve", &agent], flags].concat()).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");

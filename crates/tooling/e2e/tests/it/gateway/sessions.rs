@@ -19,7 +19,11 @@ fn read_all(directory: &Path) -> Result<String> {
     let mut text = String::new();
     for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
-        text += &if path.is_dir() { read_all(&path)? } else { String::from_utf8_lossy(&std::fs::read(path)?).into() };
+        if path.is_dir() {
+            text += &read_all(&path)?;
+        } else if path.is_file() {
+            text += &String::from_utf8_lossy(&std::fs::read(path)?);
+        }
     }
     Ok(text)
 }

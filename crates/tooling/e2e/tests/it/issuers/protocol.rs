@@ -186,7 +186,6 @@ mod long {
             let finding = findings.iter().find(is_about).context(name)?;
             assert_eq!((&finding["check"], &finding["severity"]), (&json!("issuers"), &json!(severity)), "{finding}");
         }
-        assert!(!report.to_string().contains("no account can sign in"), "{report}");
         fixture.gateway.env.teardown()
     }
 }

@@ -3,7 +3,7 @@
 use super::features::start_pair;
 use super::fleet::{Fleet, OWN_IP, own_ip, own_shards};
 use super::proxy::Proxy;
-use crate::gateway::{read_until, subscribe};
+use crate::gateway::{read_until, socket, subscribe};
 use crate::ingress::{SITE_MANIFEST, expose_load_balancer};
 use crate::{FAST_SCALE_DOWN, volumes};
 use anyhow::{Context, Result, ensure};
@@ -46,6 +46,22 @@ impl GatewayBalancer {
     pub(super) fn select(&self, replica: usize) {
         self.proxy.set_backends(vec![(own_ip(replica), self.port).into()]);
     }
+}
+
+#[test]
+fn the_socket_of_each_replica_reaches_the_operator_account() -> Result<()> {
+    let etcd = Etcd::start(1)?;
+    let fleet = start_pair(Mode::InProcess, &etcd, &[])?;
+    fleet.wait_until_balanced()?;
+    for (index, replica) in fleet.replicas.iter().enumerate() {
+        let state = replica.state_dir();
+        socket::call(&state, "createCluster", Some(&json!({"name": format!("shop-{index}")})))?;
+        let listed = socket::call(&state, "listClusters", None)?;
+        assert_eq!(listed["clusters"].as_array().map(Vec::len), Some(index + 1), "{listed}");
+        let url = std::fs::read_to_string(state.join("gateway-url"))?.trim().parse()?;
+        assert_eq!(socket::outcome_with_forged_note(&url)?, "401 Unauthorized");
+    }
+    fleet.teardown()
 }
 
 #[test]
