@@ -244,6 +244,7 @@ async function checkDeploy(): Promise<void> {
   const patch = { metadata: { labels: { patched: "yes" } } };
   const service = { ...target, apiVersion: "v1", kind: "Service" };
   const { object } = await call("patchObject", { ...service, patchType: "merge", patch });
+  assert.deepEqual(await call("parseManifest", { cluster: name, manifest: JSON.stringify(object) }), { object });
   await call("updateObject", { cluster: name, manifest: JSON.stringify(object) });
   // The reference client cannot send messages on a subscription.
   const { nsid, headers } = await prepare("execPod");

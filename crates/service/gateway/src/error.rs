@@ -20,6 +20,36 @@ pub struct Error {
     pub(crate) message: String,
     /// Distinguishes this error from others of its kind.
     reason: Option<&'static str>,
+    /// The message without its [`CliHint`].
+    console_message: Option<Box<str>>,
+}
+
+/// The field of an XRPC error, and of the `details` of an [`ApiError`], that the console shows instead of `message`.
+const CONSOLE_MESSAGE: &str = "consoleMessage";
+
+/// An error whose message can end with commands or flags, which the web console leaves out.
+pub trait CliHint {
+    /// Appends `hint`, which begins with its own separator, as in `", or pass --force"`.
+    #[must_use]
+    fn with_cli_hint(self, hint: impl AsRef<str>) -> Self;
+}
+
+impl CliHint for Error {
+    fn with_cli_hint(mut self, hint: impl AsRef<str>) -> Self {
+        self.console_message.get_or_insert_with(|| self.message.as_str().into());
+        self.message.push_str(hint.as_ref());
+        self
+    }
+}
+
+impl CliHint for ApiError {
+    fn with_cli_hint(mut self, hint: impl AsRef<str>) -> Self {
+        if let Value::Object(details) = self.details.get_or_insert_with(|| json!({})) {
+            details.entry(CONSOLE_MESSAGE).or_insert_with(|| self.message.as_str().into());
+        }
+        self.message.push_str(hint.as_ref());
+        self
+    }
 }
 
 /// The `error` field of an XRPC error response. The variant names are part of the API.
@@ -80,7 +110,7 @@ pub enum ErrorKind {
 impl ErrorKind {
     /// Creates an error of this kind.
     pub fn with(self, message: impl ToString) -> Error {
-        Error { kind: self, message: message.to_string(), reason: None }
+        Error { kind: self, message: message.to_string(), reason: None, console_message: None }
     }
 
     pub(crate) fn name(self) -> String {
@@ -125,6 +155,11 @@ impl Error {
         ErrorKind::InvalidRequest.with(message)
     }
 
+    /// Refuses a member whose role does not allow the call. The console shows that as a limit, and not as a failure.
+    pub(crate) fn role_required(message: impl ToString) -> Self {
+        Self { reason: Some("RoleRequired"), ..ErrorKind::Forbidden.with(message) }
+    }
+
     /// Converts an error of the Kubernetes API.
     pub(crate) fn from_status(code: u16, message: &str) -> Self {
         let kind = match code {
@@ -146,6 +181,9 @@ impl Error {
         if let Some(reason) = self.reason {
             body["reason"] = reason.into();
         }
+        if let Some(message) = self.console_message.as_deref() {
+            body[CONSOLE_MESSAGE] = message.into();
+        }
         body
     }
 }
@@ -164,8 +202,13 @@ impl From<ApiError> for Error {
         if error.code == 500 {
             return Self::internal(error);
         }
-        let lacks_volumes = error.details.as_ref().is_some_and(|details| details["reason"] == Self::MISSING_VOLUMES);
-        Self { reason: lacks_volumes.then_some(Self::MISSING_VOLUMES), ..Self::from_status(error.code, &error.message) }
+        let detail = |name: &str| error.details.as_ref().and_then(|details| details[name].as_str());
+        let lacks_volumes = detail("reason") == Some(Self::MISSING_VOLUMES);
+        Self {
+            reason: lacks_volumes.then_some(Self::MISSING_VOLUMES),
+            console_message: detail(CONSOLE_MESSAGE).map(Box::from),
+            ..Self::from_status(error.code, &error.message)
+        }
     }
 }
 

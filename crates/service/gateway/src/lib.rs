@@ -60,7 +60,7 @@ mod websocket;
 pub use audit::Action;
 pub use backups::RestoreRequest;
 pub use control_plane::{Account, AccountDirectory, ControlPlane};
-pub use error::{Error, ErrorKind, Result, StartError};
+pub use error::{CliHint, Error, ErrorKind, Result, StartError};
 pub use gateway_protocol::tokens::session_key_in;
 pub use gateway_protocol::{BackupGap, ClusterBackup, RestoredCluster, registry_hosts, select_account};
 pub use gateway_protocol::{INTERRUPTED_RESTORE_ANNOTATION, INTERRUPTION_LIFETIME, OWN_REGISTRY_HOST};

@@ -252,7 +252,7 @@ impl Member {
 
 fn lacks_role(role: MemberRole, scope: &str) -> Error {
     let role = role.as_str();
-    ErrorKind::Forbidden.with(format!("a member needs the role {role} in {scope} for this; ask the account's owner"))
+    Error::role_required(format!("a member needs the role {role} in {scope} for this; ask the account's owner"))
 }
 
 /// The prefix of `issued_by` in the records of a member's certificates. The session's ID follows it.

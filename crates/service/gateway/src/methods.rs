@@ -11,6 +11,7 @@ pub(crate) mod commands;
 pub(crate) mod deploy;
 pub(crate) mod device_login;
 pub(crate) mod health;
+mod input_errors;
 pub(crate) mod jobs;
 pub(crate) mod kubeconfigs;
 pub(crate) mod members;
@@ -21,6 +22,7 @@ pub(crate) mod tokens;
 pub(crate) mod trust;
 pub(crate) mod vms;
 
+use self::input_errors::invalid_field;
 use crate::auth::Caller;
 use crate::cluster::ClusterName;
 use crate::service::Gateway;
@@ -115,9 +117,15 @@ impl Input {
     )]
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T> {
         match self {
-            Self::Query(query) => serde_urlencoded::from_str(query).map_err(Error::invalid),
-            // Parsing in two steps keeps line and column numbers out of the messages about fields.
-            Self::Json(body) => serde_json::from_slice(body).and_then(serde_json::from_value).map_err(Error::invalid),
+            Self::Query(query) => {
+                let parameters = serde_urlencoded::Deserializer::new(url::form_urlencoded::parse(query.as_bytes()));
+                serde_path_to_error::deserialize(parameters).map_err(|error| invalid_field(error.path(), error.inner()))
+            }
+            Self::Json(body) => {
+                // Parsing in two steps keeps line and column numbers out of the messages about fields.
+                let fields: Value = serde_json::from_slice(body).map_err(Error::invalid)?;
+                serde_path_to_error::deserialize(fields).map_err(|error| invalid_field(error.path(), error.inner()))
+            }
         }
     }
 

@@ -151,6 +151,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(GET, "computer.socialweb.gateway.getRequests", Full, requests::get),
     xrpc!(POST, "computer.socialweb.gateway.applyManifests", Full, objects::apply_all, MAX_MANIFEST_BODY_BYTES),
     xrpc!(POST, "computer.socialweb.gateway.deleteObject", Full, objects::delete),
+    xrpc!(POST, "computer.socialweb.gateway.parseManifest", Full, objects::parse, MAX_MANIFEST_BODY_BYTES),
     xrpc!(POST, "computer.socialweb.gateway.updateObject", Full, objects::update, MAX_MANIFEST_BODY_BYTES),
     xrpc!(POST, "computer.socialweb.gateway.patchObject", Full, objects::patch, MAX_MANIFEST_BODY_BYTES),
     Route::new(Method::GET, "/xrpc/computer.socialweb.gateway.execPod", Handler::Exec),

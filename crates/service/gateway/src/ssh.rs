@@ -10,7 +10,7 @@ use crate::methods::Input;
 use crate::methods::trust::market_error;
 use crate::routes::MAX_BODY_BYTES;
 use crate::service::Gateway;
-use crate::{ErrorKind, Result};
+use crate::{CliHint as _, ErrorKind, Result};
 use async_trait::async_trait;
 use atproto::Did;
 use axum::Json;
@@ -93,7 +93,9 @@ pub(crate) fn is_route(path: &str) -> bool {
 pub(crate) async fn serve(gateway: &Arc<Gateway>, parts: Parts, body: Body) -> Result<Response> {
     gateway.check_host(&parts)?;
     gateway.site.check_origin(&parts.headers)?;
-    let disabled = || ErrorKind::NotFound.with("this gateway has no SSH server; its operator can pass --ssh-listen");
+    let disabled = || {
+        ErrorKind::NotFound.with("this gateway has no SSH server").with_cli_hint("; its operator can pass --ssh-listen")
+    };
     let ssh = gateway.options.ssh.as_ref().ok_or_else(disabled)?;
     let rkey = parts.uri.path()[KEYS_PATH.len()..].strip_prefix('/');
     let allowed = if rkey.is_some() { "DELETE" } else { "GET, POST" };

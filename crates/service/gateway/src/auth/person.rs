@@ -5,7 +5,7 @@ use super::Caller;
 use crate::issuers::AccessLevel;
 use crate::service::Gateway;
 use crate::sessions::Session;
-use crate::{AccountDirectory, ErrorKind, Result};
+use crate::{AccountDirectory, CliHint as _, ErrorKind, Result};
 use api::account::{Denial, MemberRole};
 use atproto::{Did, Handle};
 use jiff::Timestamp;
@@ -77,16 +77,21 @@ impl Caller {
         Ok(Some(deadline.map_or(session.expires_at, |deadline| deadline.min(session.expires_at))))
     }
 
+    /// Returns the time that is left until [`Self::sign_in_deadline`].
+    pub(crate) async fn sign_in_lifetime(&self) -> Result<Option<Duration>> {
+        let deadline = self.sign_in_deadline().await?;
+        Ok(deadline.map(|deadline| Duration::try_from(deadline.duration_since(Timestamp::now())).unwrap_or_default()))
+    }
+
     /// Shortens the lifetime of a certificate, which the API server accepts without the gateway's checks. `None` is no
     /// expiry.
     pub(crate) async fn limit_lifetime(&self, requested: Option<Duration>) -> Result<Option<Duration>> {
-        let Some(deadline) = self.sign_in_deadline().await? else { return Ok(requested) };
+        let Some(remaining) = self.sign_in_lifetime().await? else { return Ok(requested) };
         let requested = requested.ok_or_else(|| {
-            ErrorKind::Forbidden.with(
-                "your kubeconfigs must expire with your sign-in; use `cluster kubeconfig --exec`, which renews them",
-            )
+            ErrorKind::Forbidden
+                .with("your kubeconfigs must expire with your sign-in")
+                .with_cli_hint("; use `cluster kubeconfig --exec`, which renews them")
         })?;
-        let remaining = Duration::try_from(deadline.duration_since(Timestamp::now())).unwrap_or_default();
         Ok(Some(requested.min(remaining)))
     }
 }

@@ -5,7 +5,7 @@
 
 use super::{Membership, lacks_role};
 use crate::permissions::{DEPLOYMENT_TAG_PREFIX, is_upload, pushed_name};
-use crate::{ErrorKind, Result};
+use crate::{Error, ErrorKind, Result};
 use api::account::MemberRole::{self, Admin, Edit, View};
 use http::Method;
 
@@ -54,7 +54,7 @@ pub(crate) fn reach(path: &str) -> Reach {
         "deployImage" | "rollbackApp" | "deleteApp" | "execPod" => Reach::Cluster(Edit),
         "deployProject" | "startAppCommand" | "stopAppCommand" => Reach::Cluster(Edit),
         "kubectlApplyServerSide" | "applyManifests" => Reach::Cluster(Edit),
-        "updateObject" | "patchObject" | "deleteObject" => Reach::Cluster(Edit),
+        "parseManifest" | "updateObject" | "patchObject" | "deleteObject" => Reach::Cluster(Edit),
         "listSecrets" | "getSecret" | "getSecretHistory" | "putSecret" => Reach::Cluster(Edit),
         "rollbackSecret" | "deleteSecret" | "undeleteSecret" => Reach::Cluster(Edit),
 
@@ -90,8 +90,7 @@ pub(crate) fn check_route(membership: &Membership, reach: Reach) -> Result<Membe
         Reach::Registry if membership.role(None).is_some() || has_anywhere(membership, Edit) => Ok(View),
         Reach::Registry => Err(lacks_role(View, "the whole account")),
         Reach::Owner | Reach::Personal => {
-            Err(ErrorKind::Forbidden
-                .with("no member may do this; ask the account's owner, or switch to your own account"))
+            Err(Error::role_required("no member may do this; ask the account's owner, or switch to your own account"))
         }
     }
 }

@@ -3,12 +3,15 @@
 //! Each kubeconfig contains a client certificate for one of the caller's clusters. The control plane records the
 //! certificate's serial number and the session that requested it, so that it can be revoked singly or at sign-out.
 
+mod holders;
+
+use self::holders::Holders;
 use super::{Call, datetime, omit_nulls};
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, check_ready};
 use crate::members::{Member, issuer_prefix};
 use crate::sessions::Session;
-use crate::{Error, ErrorKind, Result};
+use crate::{CliHint as _, Error, ErrorKind, Result};
 use api::Cluster;
 use api::account::{CertificateRecord, MemberRole};
 use atproto::Secret;
@@ -103,7 +106,9 @@ async fn issue_for_member(
     session_id: &str,
 ) -> Result<(Secret, CertificateRecord)> {
     let lifetime = lifetime.ok_or_else(|| {
-        ErrorKind::Forbidden.with("a member's kubeconfig must expire; use `cluster kubeconfig --exec`, which renews it")
+        ErrorKind::Forbidden
+            .with("a member's kubeconfig must expire")
+            .with_cli_hint("; use `cluster kubeconfig --exec`, which renews it")
     })?;
     let did = caller.user();
     let mut held = caller.gateway.control_plane.certificates(cluster).await?;
@@ -179,8 +184,10 @@ pub(super) async fn revoke_all(caller: &Caller, cluster: &Cluster, issuer: Optio
 pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
     let cluster = caller.cluster(&input.cluster_name()?).await?;
     let certificates = visible_certificates(&caller, &cluster).await?;
-    let kubeconfigs = certificates.iter().map(|certificate| {
-        omit_nulls(json!({
+    let mut holders = Holders::new(&caller);
+    let mut kubeconfigs = Vec::new();
+    for certificate in &certificates {
+        let mut entry = omit_nulls(json!({
             "serial": certificate.serial,
             "notAfter": datetime(certificate.not_after),
             "createdAt": datetime(certificate.created_at),
@@ -188,9 +195,22 @@ pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
             "noExpiry": certificate.no_expiry,
             "revoked": certificate.revoked_at.is_some(),
             "revokedAt": certificate.revoked_at.map(datetime),
-        }))
-    });
-    Ok(json!({"kubeconfigs": kubeconfigs.collect::<Value>()}))
+        }));
+        holders.add_to(&mut entry, certificate).await?;
+        kubeconfigs.push(entry);
+    }
+    Ok(json!({"kubeconfigs": kubeconfigs, "offer": describe_offer(&caller, &cluster).await?}))
+}
+
+/// Describes the kubeconfigs that `getKubeconfig` would give the caller.
+async fn describe_offer(caller: &Caller, cluster: &Cluster) -> Result<Value> {
+    let sign_in_lifetime = caller.sign_in_lifetime().await?;
+    let max_ttl_seconds = MAX_TTL_SECS.unsigned_abs();
+    Ok(omit_nulls(json!({
+        "role": caller.member.as_ref().map(|member| member.role_in(cluster)),
+        "maxTtlSeconds": sign_in_lifetime.map_or(max_ttl_seconds, |lifetime| lifetime.as_secs().min(max_ttl_seconds)),
+        "allowsNoExpiry": sign_in_lifetime.is_none() && caller.member.is_none() && caller.token().is_none(),
+    })))
 }
 
 /// `revokeKubeconfig`.

@@ -10,7 +10,7 @@ use crate::members::removal::{Disposal, Removal};
 use crate::members::report::Report;
 use crate::members::{Grant, GrantedCluster, LockedAccount, Membership};
 use crate::service::Gateway;
-use crate::{Error, ErrorKind, Result};
+use crate::{CliHint as _, Error, ErrorKind, Result};
 use api::account::MemberRole;
 use atproto::{AtIdentifier, Did, Handle};
 use jiff::Timestamp;
@@ -110,25 +110,29 @@ async fn look_up(gateway: &Gateway, member: &AtIdentifier) -> Result<Identity> {
     Ok(Identity { did: identity.did, handle: identity.handle, name: None })
 }
 
-/// `removeMember`: removes the grant for one cluster, or all grants of a member.
+/// `removeMember`: removes the grant for one cluster, the grant for the whole account, or all grants of a member.
 pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
     struct Request {
         member: AtIdentifier,
         cluster: Option<ClusterName>,
+        #[serde(default)]
+        keep_cluster_roles: bool,
         #[serde(default)]
         adopt: bool,
         #[serde(default)]
         revoke: bool,
     }
-    let Request { member, cluster, adopt, revoke } = input.parse()?;
+    let Request { member, cluster, keep_cluster_roles, adopt, revoke } = input.parse()?;
     let disposal = choose_disposal(&caller, adopt, revoke)?;
     let locked = LockedAccount::new(&caller.gateway, &caller.account).await?;
     caller.revalidate().await?;
     let previous = find_member(&caller, locked.members().await?, &member).await?;
     let is_leaving = previous.as_ref().is_some_and(|membership| membership.member == *caller.user());
     if is_leaving && revoke {
-        return Err(Error::invalid("a member who leaves cannot remove others; ask an administrator, or omit --revoke"));
+        return Err(Error::invalid("a member who leaves cannot remove others; ask an administrator")
+            .with_cli_hint(", or omit --revoke"));
     }
     if let Some(remover) = caller.member.as_ref().filter(|_| !is_leaving) {
         match &cluster {
@@ -144,6 +148,10 @@ pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
     let mut membership = previous.clone();
     match cluster.as_deref() {
         Some(name) => membership.grants.retain(|grant| grant.cluster_name() != Some(name)),
+        None if keep_cluster_roles && previous.role(None).is_none() => {
+            return Err(ErrorKind::NotFound.with(format!("{member} has no role in the whole account")));
+        }
+        None if keep_cluster_roles => membership.grants.retain(|grant| grant.cluster.is_some()),
         None => membership.grants.clear(),
     }
     if membership.grants.len() == previous.grants.len() {
@@ -154,8 +162,8 @@ pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
             drop(locked);
             return remove_former_member(&caller, &AtIdentifier::Did(previous.member), scope, disposal).await;
         }
-        let message = format!("{member} has no role of its own in this cluster; omit the cluster to remove every role");
-        return Err(ErrorKind::NotFound.with(message));
+        let error = ErrorKind::NotFound.with(format!("{member} has no role of its own in this cluster"));
+        return Err(error.with_cli_hint("; omit the cluster to remove every role"));
     }
     let did = membership.member.clone();
     let removal = Removal { previous: Some(previous), membership, scope };
@@ -209,7 +217,8 @@ async fn remove_former_member(
     disposal: Disposal,
 ) -> Result<Value> {
     let of_scope = scope.as_ref().map(|name| format!(" of the cluster {name}")).unwrap_or_default();
-    let not_a_member = || ErrorKind::NotFound.with(format!("{member} is not a member{of_scope}; see `member list`"));
+    let not_a_member =
+        || ErrorKind::NotFound.with(format!("{member} is not a member{of_scope}")).with_cli_hint("; see `member list`");
     let did = look_up(&caller.gateway, member).await.map_err(|_| not_a_member())?.did;
     if did == caller.account.did {
         return Err(not_a_member());

@@ -4,7 +4,7 @@ use super::{Call, elements, omit_nulls, path_segment};
 use crate::auth::Caller;
 use crate::cluster::ClusterName;
 use crate::kubernetes::{check_status, read_json};
-use crate::{Error, ErrorKind, Result, manifest};
+use crate::{CliHint as _, Error, ErrorKind, Result, manifest};
 use controller_runtime::{Client, Reservation, encode};
 use http::{Method, StatusCode};
 use serde::Deserialize;
@@ -43,14 +43,20 @@ impl ApplyRequest {
         };
         manifest::parse(&text, &caller.budget).await
     }
+
+    async fn take_object(&mut self, caller: &Caller) -> Result<(Value, Reservation)> {
+        let (objects, reservation) = self.take_objects(caller).await?;
+        let [object] = <[Value; 1]>::try_from(objects).map_err(|_| {
+            Error::invalid("the manifest must contain one object").with_cli_hint("; use applyManifests for several")
+        })?;
+        Ok((object, reservation))
+    }
 }
 
 /// `kubectlApplyServerSide`.
 pub(crate) async fn apply_one(Call { caller, input }: Call) -> Result<Value> {
     let mut request: ApplyRequest = input.parse()?;
-    let (objects, _reservation) = request.take_objects(&caller).await?;
-    let [mut object] = <[Value; 1]>::try_from(objects)
-        .map_err(|_| Error::invalid("the manifest must contain one object; use applyManifests for several"))?;
+    let (mut object, _reservation) = request.take_object(&caller).await?;
     for (field, requested) in [("name", &request.name), ("namespace", &request.namespace)] {
         if let Some(requested) = non_empty(requested)
             && default_metadata(&mut object, field, requested)? != requested
@@ -99,13 +105,19 @@ pub(crate) async fn apply_all(Call { caller, input }: Call) -> Result<Value> {
     Ok(json!({"results": results}))
 }
 
+/// `parseManifest`: returns the one object of a manifest, as `applyManifests` would read it.
+pub(crate) async fn parse(Call { caller, input }: Call) -> Result<Value> {
+    let mut request: ApplyRequest = input.parse()?;
+    caller.cluster(&request.cluster).await?;
+    let (object, _reservation) = request.take_object(&caller).await?;
+    Ok(Value::from_iter([("object", object)]))
+}
+
 /// `updateObject`: replaces an object, unless it has changed since the manifest was read.
 pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
     let mut request: ApplyRequest = input.parse()?;
     let client = caller.owner_client(&request.cluster).await?;
-    let (objects, _reservation) = request.take_objects(&caller).await?;
-    let [mut object] = <[Value; 1]>::try_from(objects)
-        .map_err(|_| Error::invalid("the manifest must contain one object; use applyManifests for several"))?;
+    let (mut object, _reservation) = request.take_object(&caller).await?;
     if object["metadata"]["resourceVersion"].as_str().is_none_or(str::is_empty) {
         return Err(Error::invalid(
             "the manifest needs the metadata.resourceVersion that the object had when it was read",

@@ -7,7 +7,7 @@ use super::account::amounts;
 use super::{Call, datetime, omit_nulls};
 use crate::cluster::name_of;
 use crate::service::Gateway;
-use crate::{Error, ErrorKind, Result};
+use crate::{CliHint as _, Error, ErrorKind, Result};
 use api::account::{
     self, AccountUsage, DENIED_ANNOTATION, Denial, MemoryUsage, SUSPENDED_AT_ANNOTATION, SUSPENSION_REASON_ANNOTATION,
     workspace_name, workspace_path,
@@ -137,7 +137,8 @@ pub(crate) async fn update_account(Call { caller, input }: Call) -> Result<Value
     let workspace = find_workspace(&root, &update.subject).await?;
     let handle = workspace.handle().and_then(|handle| handle.parse().ok());
     if update.suspended == Some(true) && caller.gateway.is_operator(&update.subject, handle.as_ref()).await {
-        return Err(Error::invalid("an operator cannot be suspended here; use `admin account suspend` on the server"));
+        return Err(Error::invalid("an operator cannot be suspended here")
+            .with_cli_hint("; use `admin account suspend` on the server"));
     }
     let annotations = annotation_patch(&update, workspace.denial(), Timestamp::now())?;
     let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));

@@ -81,12 +81,13 @@ pub(crate) async fn list(Call { caller, .. }: Call) -> Result<Value> {
 /// Describes the owner of the caller's account, or one of its present or former members.
 pub(crate) async fn describe_author(caller: &Caller, did: &Did) -> Result<Value> {
     let Caller { gateway, account, .. } = caller;
+    let name = gateway.policy.people.name_of(did).await?;
     if *did == account.did {
-        return Ok(omit_nulls(json!({"did": did, "handle": account.handle})));
+        return Ok(omit_nulls(json!({"did": did, "handle": account.handle, "name": name})));
     }
     let handle = gateway.control_plane.account(did).await?.and_then(|account| account.handle);
     let is_removed = gateway.sessions.membership(&account.did, did).await?.is_none();
-    Ok(omit_nulls(json!({"did": did, "handle": handle, "removed": is_removed})))
+    Ok(omit_nulls(json!({"did": did, "handle": handle, "name": name, "removed": is_removed})))
 }
 
 /// `revokeToken`.

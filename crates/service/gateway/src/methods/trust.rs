@@ -5,7 +5,7 @@
 
 use super::Call;
 use crate::auth::Caller;
-use crate::{Error, ErrorKind, Result};
+use crate::{CliHint as _, Error, ErrorKind, Result};
 use atproto::{AtIdentifier, Did};
 use controller_runtime::{ApiKind, DeleteOptions, ListOptions, Patch};
 use market::trust::{Change, Summary};
@@ -32,10 +32,9 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
     }
     let gateway = &caller.gateway;
     if gateway.options.renting.is_none() {
-        return Err(ErrorKind::Forbidden.with(
-            "this gateway does not use the compute market, so it has no permission to write your records; \
-             in the CLI, pass --account and --password-file",
-        ));
+        return Err(ErrorKind::Forbidden
+            .with("this gateway does not use the compute market, so it has no permission to write your records")
+            .with_cli_hint("; in the CLI, pass --account and --password-file"));
     }
     let Update { change, subject } = input.parse()?;
     let repository = Repository::oauth(gateway.oauth.clone(), caller.account.did.clone());

@@ -5,7 +5,7 @@
 
 use super::Call;
 use crate::auth::Caller;
-use crate::{Error, ErrorKind, Result};
+use crate::{CliHint as _, Error, ErrorKind, Result};
 use jiff::Timestamp;
 use rental::{Phase, Rental, Rentals, Request, SecretFile};
 use serde::Deserialize;
@@ -28,7 +28,8 @@ impl Caller {
     pub(crate) fn rentals(&self) -> Result<Rentals> {
         self.gateway.options.renting.as_ref().and_then(|renting| renting.rentals()).ok_or_else(|| {
             ErrorKind::Forbidden
-                .with("this gateway does not rent VMs; its operator must pass --market-relay or --market-bidder")
+                .with("this gateway does not rent VMs")
+                .with_cli_hint("; its operator must pass --market-relay or --market-bidder")
         })
     }
 

@@ -75,6 +75,11 @@ impl Session {
         format!("token {} ", self.listed_id())
     }
 
+    /// Returns the ID in the `issued_by` of a certificate, if a token has requested it.
+    pub(crate) fn listed_id_in(issued_by: &str) -> Option<&str> {
+        issued_by.strip_prefix("token ")?.split(' ').next()
+    }
+
     /// Fails unless this pipeline token may visit a private cluster of its account: one to which it may deploy, or one
     /// of its test clusters.
     pub(crate) fn check_visit(&self, permissions: &Permissions, cluster: &Cluster) -> Result<()> {

@@ -2,6 +2,7 @@
 
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, check_not_draining, check_ready, name_of};
+use crate::methods::members::invitations::destination;
 use crate::methods::{Call, Input, datetime};
 use crate::{ErrorKind, Result};
 use api::Cluster;
@@ -51,8 +52,15 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
 
 /// `createAccessCredential`.
 pub(crate) async fn create_credential(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Link {
+        page: Option<String>,
+    }
     let cluster = named_cluster(&caller, &input).await?;
     check_not_draining(&cluster)?;
+    if let Some(page) = input.parse::<Link>()?.page {
+        destination::check_served(&cluster, &page)?;
+    }
     let mut new: NewCredential = input.parse()?;
     new.created_by = caller.member.as_ref().map(|member| member.account.did.to_string());
     if !cluster.is_private() && cluster.is_running() {

@@ -1,7 +1,7 @@
 //! The methods that list and delete the images in the caller's registry, and set its retention rule.
 
 use crate::methods::{Call, omit_nulls};
-use crate::{Error, ErrorKind, Result};
+use crate::{CliHint as _, Error, ErrorKind, Result};
 use image_registry::{Registry, Removal, Retention, parse_name};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -65,7 +65,8 @@ pub(crate) async fn set_retention(Call { caller, input }: Call) -> Result<Value>
     }
     let Request { keep, min_age_seconds, dry_run } = input.parse()?;
     if keep == Some(0) {
-        return Err(Error::invalid("a repository must keep at least one image; use `registry remove` for all of them"));
+        return Err(Error::invalid("a repository must keep at least one image")
+            .with_cli_hint("; use `registry remove` for all of them"));
     }
     let rule = keep.map(|keep| Retention::new(keep, min_age_seconds.unwrap_or(DEFAULT_MIN_AGE_SECONDS)));
     let _search = caller.gateway.image_searches.acquire(caller.account.did.clone()).await;

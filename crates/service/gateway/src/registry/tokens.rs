@@ -5,7 +5,7 @@ use crate::members::rights::{self, Reach};
 use crate::methods::{Call, datetime, omit_nulls};
 use crate::sessions::Session;
 use crate::sessions::registry_tokens::{Scope, SharedRegistry};
-use crate::{Error, ErrorKind, Result};
+use crate::{CliHint as _, Error, ErrorKind, Result};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -77,9 +77,8 @@ pub(crate) fn expiry(caller: &Caller, ttl_seconds: Option<i64>) -> Result<Timest
     };
     let ttl_seconds = ttl_seconds.unwrap_or(DEFAULT_TTL_SECS.min(max_ttl_seconds));
     if !(MIN_TTL_SECS..=max_ttl_seconds).contains(&ttl_seconds) {
-        return Err(Error::invalid(format!(
-            "ttlSeconds must be from {MIN_TTL_SECS} to {max_ttl_seconds} ({explanation})"
-        )));
+        let error = Error::invalid(format!("the lifetime must be from {MIN_TTL_SECS} seconds to {explanation}"));
+        return Err(error.with_cli_hint(format!(" (ttlSeconds must be from {MIN_TTL_SECS} to {max_ttl_seconds})")));
     }
     Ok(Timestamp::now() + SignedDuration::from_secs(ttl_seconds))
 }

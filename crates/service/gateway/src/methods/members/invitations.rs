@@ -2,7 +2,7 @@
 //!
 //! An invitation gives a role, and admits no account to the gateway: only a user who has signed in can accept it.
 
-mod destination;
+pub(crate) mod destination;
 
 use super::MAX_MEMBERS;
 use crate::auth::{Caller, person};

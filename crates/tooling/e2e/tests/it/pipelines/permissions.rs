@@ -47,7 +47,7 @@ const ROWS: &[(Needs, Option<&str>, &str)] = &[
     (Needs::Cluster("edit"), Some("test"), "wakeCluster"),
     (Needs::Cluster("edit"), NO_TOKEN, "kubectlApplyServerSide applyManifests updateObject patchObject deleteObject"),
     (Needs::Cluster("edit"), NO_TOKEN, "listSecrets getSecret getSecretHistory putSecret rollbackSecret"),
-    (Needs::Cluster("edit"), NO_TOKEN, "deleteSecret undeleteSecret"),
+    (Needs::Cluster("edit"), NO_TOKEN, "deleteSecret undeleteSecret parseManifest"),
     (Needs::Cluster("admin"), NO_TOKEN, "destroySecret purgeSecret updateCluster exportCluster addMember removeMember"),
     (Needs::AnyCluster("view"), ANY_TOKEN, "getAccessPolicy"),
     (Needs::Cluster("view"), NO_TOKEN, "getClusterAccess"),

@@ -42,6 +42,17 @@ pub(super) fn check(site: &Site, page: &str, grant: &Grant, clusters: &[Cluster]
     Ok(url.into())
 }
 
+/// Checks the page that a share link opens. Another site would receive the link's token.
+pub(crate) fn check_served(cluster: &Cluster, page: &str) -> Result<()> {
+    let Some(base) = &cluster.status.ingress_url else {
+        return Err(Error::invalid("this server serves no URLs, so a share link cannot work"));
+    };
+    if Url::parse(page).is_ok_and(|url| serves(cluster, &url)) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("the page to open must be a URL of this cluster, such as {base}")))
+}
+
 fn serves(cluster: &Cluster, url: &Url) -> bool {
     let Some(base) = cluster.status.ingress_url.as_deref().and_then(|text| Url::parse(text).ok()) else { return false };
     // Another port of the same host name can be the LoadBalancer of another tenant.
