@@ -228,6 +228,10 @@ impl Backups {
 
     /// Lists the clusters of a workspace or of all, each with a time at which it existed, just after its creation.
     pub(crate) async fn clusters(&self, workspace: Option<&str>) -> Result<Vec<(ClusterInfo, Timestamp)>> {
+        Self::clusters_in(&*self.store, workspace).await
+    }
+
+    async fn clusters_in(store: &dyn Store, workspace: Option<&str>) -> Result<Vec<(ClusterInfo, Timestamp)>> {
         let workspace = workspace.map(|name| format!("{name}/")).unwrap_or_default();
         let range = KeyRange::prefix(format!("r/{}/clusters/{workspace}", api::GROUP));
         let describe = |entry: &Entry| {
@@ -236,7 +240,7 @@ impl Backups {
             // The timestamp has whole seconds.
             Some((describe_cluster(entry)?, created_at.checked_add(Duration::from_secs(1)).ok()?))
         };
-        Ok(self.store.range(&range, RangeOptions::default()).await?.entries.iter().filter_map(describe).collect())
+        Ok(store.range(&range, RangeOptions::default()).await?.entries.iter().filter_map(describe).collect())
     }
 
     /// Forgets the backups of a repository that no longer exists. The caller holds the lock.

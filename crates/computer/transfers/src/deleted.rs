@@ -20,7 +20,7 @@ use api::Cluster;
 use api::account::{ROOT, owning_account};
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
-use gateway::ClusterBackup;
+use gateway::{CliHint as _, ClusterBackup};
 use jiff::Timestamp;
 use runtime::BoxError;
 use server_base::vault_errors::redacted_api_error;
@@ -277,12 +277,9 @@ impl Transfers {
             None => self.kept.list(Selection { workspace: Some(workspace), name: Some(name) }).await?,
         };
         if selected.len() > 1 {
-            let message = format!(
-                "the server keeps {} deleted clusters named {name:?}; list them with `cluster backups {name}`, and choose \
-                 one with --backup",
-                selected.len()
-            );
-            return Err(ApiError::new(409, "Conflict", message));
+            let message = format!("the server keeps {} deleted clusters named {name:?}", selected.len());
+            let hint = format!("; list them with `cluster backups {name}`, and choose one with --backup");
+            return Err(ApiError::new(409, "Conflict", message).with_cli_hint(hint));
         }
         let mut purged = Vec::new();
         for KeptCluster { files, .. } in selected {

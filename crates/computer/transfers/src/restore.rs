@@ -25,7 +25,7 @@ use backup::archive::{Record, RecordSource};
 use backup::repository::{BackupInfo, BackupReader, Repository};
 use backup::volumes::Limits;
 use catalog::{Catalog, Source};
-use gateway::{ClusterBackup, CopyOptions, RestoreRequest, SpecFilter};
+use gateway::{CliHint as _, ClusterBackup, CopyOptions, RestoreRequest, SpecFilter};
 use images::SavedImages;
 use parking_lot::Mutex;
 use runtime::{KeyedRef, KeyedRefs, Rate, RateLimiter, Shutdown};
@@ -142,8 +142,9 @@ fn too_many_restores(interval: Duration) -> ApiError {
 
 impl Transfers {
     fn require_repository(&self) -> Result<&Repository, ApiError> {
-        let message = "this server has no scheduled backups; its operator can enable them with `serve --backup-to`";
-        self.repository.as_ref().ok_or_else(|| ApiError::new(403, "Forbidden", message))
+        let message = "this server has no scheduled backups; its operator can enable them";
+        let disabled = || ApiError::new(403, "Forbidden", message).with_cli_hint(" with `serve --backup-to`");
+        self.repository.as_ref().ok_or_else(disabled)
     }
 
     /// The ID of this server in its repository.

@@ -14,7 +14,7 @@ use api::access::AccessMode;
 use apimachinery::status::ApiError;
 use apiserver::registry::ClusterContent;
 use backup::repository::{Repository, server_of};
-use gateway::RestoreRequest;
+use gateway::{CliHint as _, RestoreRequest};
 use tokio::runtime::Handle;
 
 /// The protections that the source of a restore may have gained since the backup.
@@ -93,11 +93,11 @@ impl Transfers {
         let private_routes = PrivateRoutes::of(&self.registry.read_cluster(&source.logical_cluster).await?);
         let Some(route) = private_routes.find_public_in(saved) else { return Ok(()) };
         let cluster = &request.source;
-        let message = format!(
-            "{route} is private, and was public at the time of this backup; run `cluster update {cluster} --access private` \
-             first, or pass --access public to `cluster restore`"
-        );
-        Err(ApiError::new(409, "Conflict", message))
+        let message =
+            format!("{route} is private, and was public at the time of this backup; make the cluster private first");
+        Err(ApiError::new(409, "Conflict", message).with_cli_hint(format!(
+            " with `cluster update {cluster} --access private`, or pass --access public to `cluster restore`"
+        )))
     }
 
     /// Returns the ID of the newest backup or moment that has the source's logical cluster, or may have it. IDs sort by
@@ -161,9 +161,8 @@ pub(super) fn check_content_in_place(
     request: &RestoreRequest,
 ) -> Result<(), ApiError> {
     if saved.is_private() && !existing.is_private() && request.access != Some(AccessMode::Public) {
-        let message = "the cluster was private at the time of this backup, and is public now; make it private first, \
-                       or pass --access public";
-        return Err(ApiError::new(409, "Conflict", message));
+        let message = "the cluster was private at the time of this backup, and is public now; make it private first";
+        return Err(ApiError::new(409, "Conflict", message).with_cli_hint(", or pass --access public"));
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use crate::Transfers;
 use crate::backups::health::{Health, Reader};
 use api::account::workspace_of;
 use apimachinery::status::{ApiError, abbreviate};
-use backup::repository::{BackupInfo, ClusterInfo, Repository, RestorePlan, exact_time_of};
+use backup::repository::{BackupInfo, ClusterInfo, Gap, Repository, RestorePlan, exact_time_of};
 use gateway::{BackupGap, ClusterBackup, RestoreRequest};
 use jiff::{SignedDuration, Timestamp};
 use std::cmp::Reverse;
@@ -113,7 +113,8 @@ pub(super) fn list(
     }
     listed.sort_by_key(|backup| Reverse(backup.created_at));
     if selection.name.is_none() {
-        listed.sort_by(|a, b| (&a.workspace, &a.cluster).cmp(&(&b.workspace, &b.cluster)));
+        // As in `ClusterBackup::default_source`, the content that a restore has replaced comes last.
+        listed.sort_by_cached_key(|backup| (backup.workspace.clone(), backup.cluster.clone(), backup.undoes_restore));
         listed.dedup_by(|a, b| a.workspace == b.workspace && a.cluster == b.cluster);
     }
     listed
@@ -152,7 +153,7 @@ fn add_lags_and_gaps(
     now: Timestamp,
 ) {
     for moment in moments.iter_mut() {
-        moment.gaps = gaps_of(moment, health, None);
+        set_gaps(moment, health, None);
     }
     let plan = health.plan();
     for (cluster, created_at) in existing {
@@ -175,7 +176,7 @@ fn add_lags_and_gaps(
             plan.map(|plan| time_in_plan(plan, cluster))
         };
         moment.lag_seconds = complete_until.map(|time| now.duration_since(time).as_secs().max(0) as u64);
-        moment.gaps = gaps_of(moment, health, Some(&cluster.logical_cluster));
+        set_gaps(moment, health, Some(&cluster.logical_cluster));
     }
 }
 
@@ -193,9 +194,7 @@ fn planned_moment(
     let directory = volumes_directory(&cluster.logical_cluster);
     let mut described = describe(cluster, &plan.id, time, selection);
     described.incomplete = plan.omissions.iter().chain(&plan.pending).any(|path| path.starts_with(&directory));
-    // Clients show whole seconds, and the time that they show must have a moment.
-    let start = Timestamp::from_second(plan.first_moment_at?.as_second() + 1).ok()?;
-    described.continuous_since = Some(start.max(created_at).min(time));
+    described.continuous_since = continuous_since(plan.first_moment_at?, created_at, plan.captured_at);
     Some(described)
 }
 
@@ -204,13 +203,35 @@ fn time_in_plan(plan: &RestorePlan, cluster: &ClusterInfo) -> Timestamp {
     cluster.delayed_since(&plan.delays).map_or(plan.captured_at, |since| since.min(plan.captured_at))
 }
 
-/// Returns the newest gaps in the period that `moment` offers.
-fn gaps_of(moment: &ClusterBackup, health: &Health, logical_cluster: Option<&str>) -> Vec<BackupGap> {
-    let Some(start) = moment.continuous_since else { return Vec::new() };
+/// Returns the first time that is known to restore a cluster. The moments begin at `start`, and the one of
+/// `last_moment_at` has the cluster. The first moment that has it follows its creation by less than the length of a gap.
+pub(super) fn continuous_since(
+    start: Timestamp,
+    created_at: Timestamp,
+    last_moment_at: Timestamp,
+) -> Option<Timestamp> {
+    let saved_at = created_at.checked_add(Gap::MIN_DELAY).ok()?.min(last_moment_at);
+    next_second(saved_at.max(start))
+}
+
+/// Clients show whole seconds, and the time that they show must have a moment.
+fn next_second(time: Timestamp) -> Option<Timestamp> {
+    Timestamp::from_second(time.as_second() + 1).ok()
+}
+
+/// Lists the newest gaps in the period that `moment` offers. A period that would begin in a gap begins after it.
+fn set_gaps(moment: &mut ClusterBackup, health: &Health, logical_cluster: Option<&str>) {
+    let Some(mut start) = moment.continuous_since else { return };
     let mut gaps = health.gaps(logical_cluster);
+    for gap in &gaps {
+        if gap.from < start && start < gap.to {
+            start = next_second(gap.to).unwrap_or(gap.to);
+        }
+    }
     gaps.retain(|gap| gap.to > start && gap.from < moment.created_at);
     let newest = &gaps[gaps.len().saturating_sub(MAX_LISTED_GAPS)..];
-    newest.iter().map(|gap| BackupGap::new(gap.from.max(start), gap.to)).collect()
+    moment.continuous_since = Some(start);
+    moment.gaps = newest.iter().map(|gap| BackupGap::new(gap.from, gap.to)).collect();
 }
 
 /// Finds the copy that `request` names. The error does not depend on the clusters of other workspaces.
@@ -246,7 +267,6 @@ pub(super) fn with_missing_volumes_reason(error: ApiError) -> ApiError {
 mod tests {
     use super::*;
     use crate::backups::health::tests::{MOMENT, health, time};
-    use backup::repository::Gap;
 
     const SELECTION: Selection<'static> = Selection { workspace: Some("root"), name: None };
 
@@ -278,6 +298,18 @@ mod tests {
         let moment = listed(&health(|plan| plan.gaps = gaps), true);
         assert_eq!((moment.lag_seconds, moment.damaged), (Some(3), false));
         assert_eq!(moment.gaps, [BackupGap::new(time(100), time(190)), BackupGap::new(time(300), time(390))]);
+    }
+
+    #[test]
+    fn the_period_begins_when_a_moment_has_the_cluster() {
+        for (start, created_at, last_moment_at, expected) in
+            [(500, 1, 1000, 501), (5, 100, 1000, 161), (5, 100, 104, 105)]
+        {
+            assert_eq!(continuous_since(time(start), time(created_at), time(last_moment_at)), Some(time(expected)));
+        }
+        let gaps = vec![Gap { from: time(5), to: time(200), cluster: None }];
+        let moment = listed(&health(|plan| plan.gaps = gaps), true);
+        assert_eq!((moment.continuous_since, moment.gaps), (Some(time(201)), Vec::new()));
     }
 
     #[test]

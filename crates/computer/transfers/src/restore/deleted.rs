@@ -13,7 +13,7 @@ use api::site::matches_host;
 use apimachinery::status::ApiError;
 use apiserver::registry::{NewCluster, decode_stored};
 use backup::archive::Record;
-use gateway::{ClusterBackup, FIRST_CREATED_AT_ANNOTATION, RestoreRequest, first_creation_time};
+use gateway::{CliHint as _, ClusterBackup, FIRST_CREATED_AT_ANNOTATION, RestoreRequest, first_creation_time};
 use serde_json::{Map, Value};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,15 +103,14 @@ impl Transfers {
     ) -> Result<Cluster, ApiError> {
         let destination = restore.destination();
         if let Some(existing) = self.find_cluster(&destination.workspace, &destination.name).await? {
-            let remedy = match existing.metadata.deletion_timestamp {
-                Some(_) => "wait until its deletion has finished".to_owned(),
-                None => format!(
-                    "restore the deleted one under a new name, or delete the present one first and pass --backup {}",
-                    kept.files.id
-                ),
+            let conflict = |remedy: &str| {
+                ApiError::new(409, "AlreadyExists", format!("cluster {:?} already exists; {remedy}", destination.name))
             };
-            let message = format!("cluster {:?} already exists; {remedy}", destination.name);
-            return Err(ApiError::new(409, "AlreadyExists", message));
+            if existing.metadata.deletion_timestamp.is_some() {
+                return Err(conflict("wait until its deletion has finished"));
+            }
+            let error = conflict("restore the deleted one under a new name, or delete the present one first");
+            return Err(error.with_cli_hint(format!(" and pass --backup {}", kept.files.id)));
         }
         self.check_destination(&destination).await?;
         let has_own_name = destination.workspace == kept.record.workspace && destination.name == kept.record.name;

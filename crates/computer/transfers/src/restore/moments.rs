@@ -53,27 +53,36 @@ impl Transfers {
             report = backups.report_after_next_round().await;
         }
         let window_start = Timestamp::now().checked_sub(window).map_err(ApiError::internal)?;
-        let start = report.as_ref().and_then(|report| report.first_moment_at).unwrap_or(window_start).max(window_start);
-        // Clients show whole seconds, and the time that they show must have a moment.
-        let start = Timestamp::from_second(start.as_second() + 1).map_err(ApiError::internal)?;
-        let describe = |cluster: &ClusterInfo, id: &str, time: Timestamp, since: Timestamp| {
-            let mut described = catalog::describe(cluster, id, time, selection);
-            described.continuous_since = Some(since.max(start).min(time));
-            described
-        };
+        // Until the leader has counted the moments, only the last one is known.
+        let first_moment_at = report.as_ref().and_then(|report| report.first_moment_at.or(report.captured_at));
+        let start = first_moment_at.map(|time| time.max(window_start));
         let mut listed = Vec::new();
         for deleted in backups.deleted_clusters(selection.workspace).await.map_err(ApiError::internal)? {
-            if selection.includes(&deleted.cluster) {
-                listed.push(describe(&deleted.cluster, &deleted.moment, deleted.content_time(), start));
+            if !selection.includes(&deleted.cluster) {
+                continue;
             }
+            let mut described = catalog::describe(&deleted.cluster, &deleted.moment, deleted.content_time(), selection);
+            if let (Some(start), Some(created_at)) = (start, deleted.created_at) {
+                // No later moment has the cluster, so one that was deleted within a minute is restored only by its ID.
+                let since = catalog::continuous_since(start, created_at, deleted.moment_time());
+                described.continuous_since = since.filter(|since| *since <= deleted.moment_time());
+            }
+            listed.push(described);
         }
-        let Some(report) = report else { return Ok(listed) };
+        let (Some(report), Some(start)) = (report, start) else { return Ok(listed) };
         let (Some(moment), Some(captured_at)) = (&report.moment, report.captured_at) else { return Ok(listed) };
         for (cluster, created_at) in existing {
             if selection.includes(&cluster) && created_at < captured_at {
                 let time = time_of_cluster(&cluster, captured_at, &report.delays);
-                listed.push(describe(&cluster, moment, time, created_at));
+                let mut described = catalog::describe(&cluster, moment, time, selection);
+                described.continuous_since = catalog::continuous_since(start, created_at, captured_at);
+                listed.push(described);
             }
+        }
+        // A time in the future is refused, and the rounding can add up to a second.
+        if let Some(latest) = listed.iter().filter_map(|moment| moment.continuous_since).max() {
+            let remaining = Duration::try_from(latest.duration_since(Timestamp::now())).unwrap_or_default();
+            tokio::time::sleep(remaining.min(Duration::from_secs(1))).await;
         }
         Ok(listed)
     }

@@ -23,11 +23,20 @@ pub(crate) struct DeletedCluster {
     pub(crate) moment: String,
     pub(crate) deleted_at: Timestamp,
     delayed_since: Option<Timestamp>,
+    /// A time just after its creation. The records of earlier releases have none.
+    #[serde(default)]
+    pub(crate) created_at: Option<Timestamp>,
 }
 
 impl DeletedCluster {
     fn new(cluster: &ClusterInfo, moment: &str, delayed_since: Option<Timestamp>) -> Self {
-        Self { cluster: cluster.clone(), moment: moment.to_owned(), deleted_at: Timestamp::now(), delayed_since }
+        Self {
+            cluster: cluster.clone(),
+            moment: moment.to_owned(),
+            deleted_at: Timestamp::now(),
+            delayed_since,
+            created_at: None,
+        }
     }
 
     pub(crate) fn moment_time(&self) -> Timestamp {
@@ -73,7 +82,9 @@ pub(super) async fn replace_moment(
     append(store, DeletedCluster::new(cluster, moment, delayed_since), true).await
 }
 
-async fn append(store: &dyn Store, deleted: DeletedCluster, replaces_last: bool) -> Result<()> {
+async fn append(store: &dyn Store, mut deleted: DeletedCluster, replaces_last: bool) -> Result<()> {
+    let existing = Backups::clusters_in(store, Some(&deleted.cluster.workspace)).await?;
+    deleted.created_at = existing.iter().find(|(cluster, _)| *cluster == deleted.cluster).map(|(_, time)| *time);
     let list_key = key(&deleted.cluster.workspace);
     // After a conflict, another deletion has changed the list.
     loop {
