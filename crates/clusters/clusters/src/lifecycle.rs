@@ -130,7 +130,8 @@ impl LifecycleReconciler {
             cluster.spec.nodes.disk_mi_b.filter(|requested_mib| requested_mib.unsigned_abs() > max_disk_mib)
         {
             let message = format!(
-                "nodes get a disk of {max_disk_mib} MiB instead of {requested_mib} MiB; raise `serve --max-node-disk`"
+                "nodes get a disk of {max_disk_mib} MiB instead of {requested_mib} MiB; the operator can raise the maximum \
+                 (CLI: `serve --max-node-disk`)"
             );
             conditions::set(&mut status.conditions, "DiskLimited", true, "ServerLimit", &message);
         } else {

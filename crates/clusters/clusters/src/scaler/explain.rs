@@ -16,7 +16,7 @@ pub(super) enum Obstacle {
     TooLarge(String),
     #[error("{0}")]
     Constraints(String),
-    #[error("the cluster has its maximum of {limit} node(s); raise it with `cluster update --max-nodes`")]
+    #[error("the cluster has its maximum of {limit} node(s); raise it (CLI: `cluster update --max-nodes`)")]
     MaxNodes { limit: usize, machine_type: MachineType },
     #[error(
         "the account has its maximum of {limit} node(s) across all clusters; stop another cluster, or ask the operator to \
@@ -57,7 +57,7 @@ pub(super) fn too_large(requested: &Resources, free: &Resources) -> Obstacle {
         });
         format!(
             "it requests {resource} {amount}, but the largest node has {free} left after the system and DaemonSets \
-             (see `cluster update --{flag}` and `serve --max-node-{flag}`)"
+             (CLI: see `cluster update --{flag}` and `serve --max-node-{flag}`)"
         )
     });
     Obstacle::TooLarge(reasons.collect::<Vec<_>>().join("; "))
@@ -67,8 +67,8 @@ pub(super) fn too_large(requested: &Resources, free: &Resources) -> Obstacle {
 pub(super) fn no_larger_size(resource: Resource) -> String {
     let flag = if resource == Resource::Memory { "memory" } else { "disk" };
     format!(
-        "the node is too small, and no larger size is allowed: raise `cluster update --{flag}`, or ask the operator to \
-         raise `serve --max-node-{flag}`"
+        "the node is too small, and no larger size is allowed: raise the cluster's node size (CLI: `cluster update \
+         --{flag}`), or ask the operator to raise the maximum (CLI: `serve --max-node-{flag}`)"
     )
 }
 
@@ -84,8 +84,8 @@ pub(super) fn constraints(
     let mut parts = vec![format!("a new node would not run it: {}", reasons.join(", "))];
     parts.extend(missing_labels(pod, node).into_iter().map(|label| format!("new nodes do not have the label {label}")));
     if missing_labels(pod, node).iter().any(|label| label.contains(ARCHITECTURE_LABEL)) {
-        let fix = "the architectures are amd64 and arm64; nodes of another architecture must be rented (`cluster update \
-                   --node-provider`), through a gateway that has their agent";
+        let fix = "the architectures are amd64 and arm64; nodes of another architecture must be rented \
+                   (CLI: `cluster update --node-provider`), through a gateway that has their agent";
         parts.push(fix.to_owned());
     }
     parts.extend(storage.volumes_of(pod).filter(|volume| !is_accessible_from(volume, node)).map(|volume| {

@@ -31,14 +31,15 @@ enum Fix {
 impl Fix {
     fn describe(self) -> String {
         match self {
-            Self::DiscardEmptyDirs => "To let sleep discard emptyDirs, run `cluster update NAME \
-                --sleep-discard-empty-dirs`, which sets spec.sleep.discardEmptyDirs"
+            Self::DiscardEmptyDirs => "To let sleep discard emptyDirs, set spec.sleep.discardEmptyDirs \
+                (CLI: `cluster update NAME --sleep-discard-empty-dirs`)"
                 .to_owned(),
             Self::AnnotateVolumes => {
                 format!("To let sleep discard a volume, list it in the Pod template's annotation {SAFE_LOCAL_VOLUMES}")
             }
             Self::UseController => {
-                "Delete a Pod without a built-in controller, use a Deployment, or keep it with `--sleep-mode suspend`"
+                "Delete a Pod without a built-in controller, use a Deployment, or keep it with the sleep mode suspend \
+                 (CLI: `--sleep-mode suspend`)"
                     .to_owned()
             }
         }

@@ -45,7 +45,10 @@ impl Cause {
             Self::Rollout => {
                 "Wait for the rollout. If its new Pod is broken, run `kubectl rollout undo`, and delete only that Pod"
             }
-            Self::Placement => "Remove the nodeName, nodeSelector or node affinity, or use `--sleep-mode suspend`",
+            Self::Placement => {
+                "Remove the nodeName, nodeSelector or node affinity, or use the sleep mode suspend \
+                 (CLI: `--sleep-mode suspend`)"
+            }
             Self::Values => {
                 "Run `kubectl rollout restart` to apply the change now, undo it, or let a wake apply it with the \
                  annotation socialweb.computer/reload-on-wake: \"true\" in the Pod template"
