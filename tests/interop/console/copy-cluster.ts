@@ -1,5 +1,6 @@
 // Forks a cluster, exports the fork, imports the archive, and restores from a backup. Starts no node.
 
+import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { join } from "node:path";
 import type { Page } from "playwright-core";
@@ -39,7 +40,7 @@ async function refuseToReplaceCluster(page: Page) {
     .click();
   await field(page, "Name").fill("imported");
   await button(page, "Restore cluster").click();
-  await waitForText(page.getByRole("alert"), "You already have a cluster named imported");
+  await waitForText(page.getByRole("alert"), "already exists; choose a new name");
   await button(page, "Cancel").click();
 }
 
@@ -61,7 +62,13 @@ async function restoreToTime(page: Page, forkedAt: number) {
   await link(page, "Clusters").click();
   await link(page, "branch").click();
   await openTab(page, "Backups");
+  const badge = await page.getByText(/^Continuous since/).innerText();
+  const since = new Date(badge.replace("Continuous since ", "").replace(/\s/g, " "));
+  assert(since.getTime() > forkedAt, badge);
   await button(page, "Choose a time for branch").click();
+  // The field has local time, and drops zero seconds.
+  const local = new Date(since.getTime() - since.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
+  await field(page, "Time").fill(local.replace(/:00$/, ""));
   await screenshot(page, "restore-time");
   await button(page, "Continue").click();
   await field(page, "Name").fill("earlier");
@@ -130,5 +137,5 @@ await runScenario(
     await restoreToTime(page, forkedAt);
     await restoreDeletedClusterWithKeyboardOnPhone(page);
   },
-  [/status of 400.*importCluster/],
+  [/status of 400.*importCluster/, /status of 409.*restoreCluster/],
 );

@@ -92,6 +92,9 @@ async function accept(page: Page, invitation: string): Promise<void> {
 
   await page.goto("/#/members");
   await button(page, "Account: corp:bob").waitFor();
+  await field(page, "Working in").selectOption({ label: input.handle });
+  await link(page, "shop").waitFor();
+  await link(page, "Members").click();
   await row(page, "corp:bob", "edit", "shop").waitFor();
   await page.goto(invitation);
   await waitForText(page, "This invitation was used");
@@ -162,7 +165,7 @@ await runScenario(
   },
   [
     /status of 404 .*getInvitation/,
-    /status of 400 .*(createInvitation|updateClusterAccess)/,
+    /status of 400 .*(createInvitation|updateClusterAccess|createAccessCredential)/,
     /status of 403 .*forkCluster/,
   ],
 );

@@ -132,7 +132,7 @@ async function rejectNewClusters(page: Page) {
   await button(page, "New cluster").click();
   for (const [name, error] of [
     ["My Cluster", "lowercase"],
-    ["dev", "already have"],
+    ["dev", "has a cluster named dev"],
     ["second", "limit"],
   ]) {
     await field(page, "Name").fill(name);
@@ -153,7 +153,7 @@ async function deleteCluster(page: Page) {
   await heading(page, "Cluster not found").waitFor();
 }
 
-const EXPECTED_ERRORS = [/status of 400.*applyManifests/, /status of 403.*createCluster/, /ERR_INTERNET_DISCONNECTED/];
+const EXPECTED_ERRORS = [/status of 400.*applyManifests/, /status of 40[03].*createCluster/, /ERR_INTERNET_DISCONNECTED/];
 
 await runScenario(async (page) => {
   await signIn(page);

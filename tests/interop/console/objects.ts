@@ -68,7 +68,7 @@ async function editCustomResource(page: Page, kubectl: Kubectl) {
 
   await editYaml(page, "colour: red", "colour: red: dark");
   await button(page, "Review changes").click();
-  await waitForText(page.getByRole("alert"), /The YAML is invalid in line \d+/);
+  await waitForText(page.getByRole("alert"), /line \d+/);
   await button(page, "Discard").click();
   // The next render replaces the editor, and the label of this button.
   await button(page, "Reload").waitFor();
@@ -198,6 +198,8 @@ async function listRouteAddress(page: Page, kubectl: Kubectl) {
   await row(page, /http:\/\/dev-.*\.localhost:\d+/, "HTTPRoute default/site").waitFor();
 }
 
+const EXPECTED_ERRORS = [/status of 400.*parseManifest/];
+
 await runScenario(async (page) => {
   await signIn(page);
   await createCluster(page, "dev");
@@ -208,4 +210,4 @@ await runScenario(async (page) => {
   await listRouteAddress(page, kubectl);
   await restartAndRollBackStatefulSet(page, kubectl);
   await visitOnPhoneInDarkMode(page);
-});
+}, EXPECTED_ERRORS);

@@ -58,6 +58,7 @@ async function changeLimit(page: Page, tenant: Page) {
 
 async function suspendAndResume(page: Page, tenant: Page) {
   await button(page, "Suspend").click();
+  await waitForText(page.getByRole("dialog"), "Its members, invitations and tokens are kept");
   await page.getByLabel("Reason").fill("unpaid bills");
   await submitDialog(page, "Suspend");
   await heading(tenant, "Sign in").waitFor();

@@ -85,7 +85,7 @@ async function createAndRevokeShareLink(page: Page): Promise<void> {
   await field(page, "Name").fill(MARKUP);
   await field(page, "Page to open").fill(otherTenant);
   await button(page, "Create link").click();
-  await waitForText(page.getByRole("alert"), "Enter a URL of this cluster");
+  await waitForText(page.getByRole("alert"), "must be a URL of this cluster");
   await field(page, "Page to open").fill(ordersUrl("from=link"));
   await submitDialog(page, "Create link");
   const shareLink = await card(page, LINKS_CARD).locator(".snippet code").innerText();
@@ -151,7 +151,7 @@ async function createPrivateClusters(page: Page): Promise<void> {
   await field(page, "URL").selectOption("No URL");
   await field(page, "Access").selectOption("Private");
   await button(page, "Deploy").click();
-  await page.waitForURL("/#/deploy/worker/worker");
+  await page.waitForURL(({ hash }) => hash === "#/deploy/worker/worker");
   await link(page, "Clusters").click();
   await row(page, "worker", "Private").waitFor();
 }

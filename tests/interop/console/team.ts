@@ -144,6 +144,8 @@ await runScenario(
     await viewApp(page, asOwner);
 
     await asOwner("removeMember", { member: input.handle });
+    await heading(page, "You have no access to this account").waitFor();
+    await link(page, "Open your own account").click();
     await waitForText(page, "No clusters yet.");
     assert.equal(await field(page, "Working in").count(), 0);
   },

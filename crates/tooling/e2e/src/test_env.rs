@@ -106,6 +106,11 @@ impl TestEnv {
         self.launch.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
     }
 
+    /// Adds to the flags with which [`TestEnv::start`] runs `serve`.
+    pub fn add_flag(&mut self, flag: &str) {
+        self.launch.flags.push(flag.to_owned());
+    }
+
     /// Sets the command through which [`TestEnv::start`] runs `serve`.
     pub fn set_launcher(&mut self, launcher: &[&str]) {
         self.launch.launcher = launcher.iter().map(|argument| (*argument).to_owned()).collect();

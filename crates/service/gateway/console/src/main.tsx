@@ -4,8 +4,10 @@
 import { linkSecret } from "./api/session-key";
 import { pollAccount } from "./api/account";
 import { connection } from "./api/http";
+import { removeAccountFromUrl } from "./api/selection";
 import { h, mount, redraw } from "./core/dom";
 import { drafts } from "./core/storage";
+import { unsavedEdits } from "./editor/edit";
 import { createShell } from "./pages/shell";
 import { createSignInPage, takeCallbackError } from "./pages/sign-in";
 import { DialogRegion, closeDialog } from "./ui/dialog";
@@ -22,10 +24,14 @@ const callbackError = takeCallbackError();
 let page = createShell(session.signal, account, {
   signedOut: () => {
     drafts.clear();
+    unsavedEdits.clear();
     history.replaceState(null, "", "/");
     showSignIn({ notice: "You have signed out." });
   },
-  switchAccount: () => showSignIn({}),
+  switchAccount: () => {
+    removeAccountFromUrl();
+    showSignIn({});
+  },
 });
 
 function showSignIn(options: Parameters<typeof createSignInPage>[0]): void {
@@ -54,6 +60,7 @@ window.addEventListener("hashchange", () => {
   scrollTo(0, 0);
   redraw();
 });
+window.addEventListener("beforeunload", (event) => unsavedEdits.size > 0 && event.preventDefault());
 setInterval(redraw, CLOCK_INTERVAL_MS);
 restoreTheme();
 mount(document.body, () => [page(), <DialogRegion />, <ToastRegion />]);

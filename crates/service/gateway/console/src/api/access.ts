@@ -34,7 +34,8 @@ export const clusterAccess = {
     getJson<ClusterAccess>(withQuery(`${GATEWAY}.getClusterAccess`, { cluster }), signal),
   update: (cluster: string, change: Partial<AccessSettings> & CopyOptions) =>
     postJson(`${GATEWAY}.updateClusterAccess`, { cluster, ...change }),
-  createCredential: (cluster: string, input: { kind: CredentialKind; name: string; ttlSeconds?: number }) =>
+  /** Fails unless the cluster serves `page`. */
+  createCredential: (cluster: string, input: { kind: CredentialKind; name: string; ttlSeconds?: number; page?: string }) =>
     postJson<{ credential: Credential; token: string }>(`${GATEWAY}.createAccessCredential`, { cluster, ...input }),
   revokeCredential: (cluster: string, id: string) => postJson(`${GATEWAY}.revokeAccessCredential`, { cluster, id }),
 };
@@ -57,18 +58,6 @@ export function listsHost({ metadata: { annotations = {} } }: Cluster, host: str
     (name) => annotations[`socialweb.computer/${name}`]?.split(",") ?? [],
   );
   return patterns.some((pattern) => [host, host.replace(/^[^.]*/, "*")].includes(pattern.trim()));
-}
-
-/** Parses the URL of a page, and throws unless the cluster serves it. Another site would receive a link's token. */
-export function parsePageUrl(cluster: Cluster, text: string): URL {
-  if (!cluster.status?.ingressUrl) throw new Error("This server serves no URLs, so a share link cannot work.");
-  const base = new URL(cluster.status.ingressUrl);
-  if (URL.canParse(text)) {
-    const url = new URL(text);
-    const hasOwnHost = `.${url.hostname}`.endsWith(`.${base.hostname}`) || listsHost(cluster, url.hostname);
-    if (hasOwnHost && url.protocol === base.protocol && url.port === base.port) return url;
-  }
-  throw new Error(`Enter a URL of this cluster, such as ${base.origin}/.`);
 }
 
 /** Returns the share link that opens `page`. */

@@ -3,15 +3,20 @@
 import { formatDate } from "../core/format";
 import { Poller } from "../core/poller";
 import { type Cluster, type Session, gateway } from "./gateway";
+import { ResponseError } from "./http";
 import { type Membership, members } from "./members";
 import { storeMemberships } from "./roles";
-import { selectOwner, selectedOwner } from "./selection";
+import { selectedOwner, setUser } from "./selection";
 import { followReturnPath } from "./sign-in";
+
+const NOT_A_MEMBER = "You are not a member of it. If you were one, your role has been removed. Ask its owner for a role.";
 
 export interface AccountState extends Session {
   /** The clusters of the selected account. The other fields describe the user's own. */
   clusters: Cluster[];
   memberships: Membership[];
+  /** The reason why the user cannot use the selected account. */
+  denial?: string;
 }
 
 export type Account = Poller<AccountState>;
@@ -20,11 +25,23 @@ export function pollAccount(lifetime: AbortSignal): Account {
   return new Poller(lifetime, async (signal) => {
     const session = await gateway.getSession(signal);
     await followReturnPath();
+    setUser(session.did);
     const { memberships } = await members.listOwn(signal);
-    if (selectedOwner && !memberships.some(({ owner }) => owner === selectedOwner)) selectOwner();
     storeMemberships(memberships);
-    return { ...session, memberships, ...(await gateway.listClusterDetails(signal)) };
+    return { ...session, memberships, ...(await listClusters(memberships, signal)) };
   });
+}
+
+async function listClusters(memberships: Membership[], signal: AbortSignal) {
+  if (selectedOwner && !memberships.some(({ owner }) => owner === selectedOwner)) {
+    return { clusters: [], denial: NOT_A_MEMBER };
+  }
+  try {
+    return await gateway.listClusterDetails(signal);
+  } catch (error) {
+    if (!selectedOwner || !(error instanceof ResponseError) || error.code !== "Forbidden") throw error;
+    return { clusters: [], denial: error.message };
+  }
 }
 
 export function findCluster(account: Account, name: string): Cluster | undefined {

@@ -3,8 +3,7 @@
 import type { Condition, KubeObject } from "../kubernetes/types";
 import { getJson, postJson, send, withQuery } from "./http";
 import type { MarketSettings, Rental } from "./market";
-import { inSelectedAccount } from "./selection";
-import { pathWithKey } from "./session-key";
+import type { Role } from "./members";
 import type { SshEndpoint } from "./ssh";
 
 const CLUSTER = "/xrpc/com.publicdomainrelay.temp.cluster";
@@ -74,6 +73,8 @@ export interface Backup {
   incomplete: boolean;
   /** Present in the last moment of a continuous backup, which has the earlier ones since this time. */
   continuousSince?: string;
+  /** Whether a restore in place has taken this backup of the content that it replaced. */
+  undoesRestore?: boolean;
   /** Whether the backup storage has lost or changed a part of this backup. */
   damaged?: boolean;
   /** In the last moment of a cluster that exists, the age of the newest state that can be restored. */
@@ -117,6 +118,17 @@ export interface Kubeconfig {
   createdAt?: string;
   noExpiry?: boolean;
   revoked?: boolean;
+  holder?: { did: string; handle?: string; name?: string; removed?: boolean };
+  /** Replaces `holder` in the kubeconfig of a token. */
+  token?: string;
+}
+
+/** The kubeconfigs that the user can get. */
+export interface KubeconfigOffer {
+  /** Absent for the account's owner. */
+  role?: Role;
+  maxTtlSeconds: number;
+  allowsNoExpiry: boolean;
 }
 
 export interface ObjectReference {
@@ -164,7 +176,13 @@ export const gateway = {
   updateCluster: (name: string, spec: Settings) => postJson(`${GATEWAY}.updateCluster`, { name, spec }),
   forkCluster: (source: string, name: string, options: CopyOptions) =>
     postJson(`${GATEWAY}.forkCluster`, { source, name, ...options }, COPY_TIMEOUT_MS),
-  exportClusterUrl: (name: string) => pathWithKey(inSelectedAccount(withQuery(`${GATEWAY}.exportCluster`, { name }))),
+  /** The page receives the archive itself, because it would not learn of the failure of a link's download. */
+  exportCluster: async (name: string) => {
+    const response = await send(withQuery(`${GATEWAY}.exportCluster`, { name }), {}, COPY_TIMEOUT_MS);
+    return response.blob().catch(() => {
+      throw new Error("The export was interrupted, or the browser has no space for it. Nothing was saved.");
+    });
+  },
   importCluster: (name: string, archive: Blob, options: CopyOptions) => {
     const request = { method: "POST", headers: { "content-type": "application/octet-stream" }, body: archive };
     return send(withQuery(`${GATEWAY}.importCluster`, { name, ...options }), request, COPY_TIMEOUT_MS);
@@ -181,10 +199,13 @@ export const gateway = {
   getNodeHistory: (name: string, signal: AbortSignal) =>
     getJson<NodeHistory>(withQuery(`${GATEWAY}.getNodeHistory`, { name }), signal),
 
-  getKubeconfig: (name: string, ttlSeconds: number) =>
+  getKubeconfig: (name: string, ttlSeconds?: number) =>
     postJson<{ kubeconfig: string }>(`${CLUSTER}.getKubeconfig`, { name, ttlSeconds }),
-  listKubeconfigs: (name: string, signal: AbortSignal) =>
-    getJson<{ kubeconfigs: Kubeconfig[] }>(withQuery(`${CLUSTER}.listKubeconfigs`, { name }), signal),
+  listKubeconfigs: (name: string, signal?: AbortSignal) =>
+    getJson<{ kubeconfigs: Kubeconfig[]; offer: KubeconfigOffer }>(
+      withQuery(`${CLUSTER}.listKubeconfigs`, { name }),
+      signal,
+    ),
   revokeKubeconfig: (name: string, serial: string) => postJson(`${CLUSTER}.revokeKubeconfig`, { name, serial }),
 
   applyManifests: (input: { cluster: string; manifests: string; dryRun: boolean; force: boolean }) =>

@@ -24,6 +24,14 @@ export class ResponseError extends Error {
   }
 }
 
+interface ErrorBody {
+  error?: string;
+  message?: string;
+  /** Present if `message` ends with commands or flags. */
+  consoleMessage?: string;
+  reason?: string;
+}
+
 export const connection: { offline: boolean; onSessionEnded?: (denial?: string) => void } = { offline: false };
 
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -49,10 +57,10 @@ export async function send(url: string, init: RequestInit, timeoutMs = REQUEST_T
   connection.offline = false;
   if (response.ok) return response;
   // An error page from a reverse proxy is not JSON.
-  const body = (await response.json().catch(() => ({}))) as { error?: string; message?: string; reason?: string };
+  const body = (await response.json().catch(() => ({}))) as ErrorBody;
+  const message = (body.consoleMessage ?? body.message)?.replace(FORBIDDEN_PREFIX, "");
   if (response.status === 401) connection.onSessionEnded?.();
-  else if (body.error === "IdentityRevoked") connection.onSessionEnded?.(body.message);
-  const message = body.message?.replace(FORBIDDEN_PREFIX, "");
+  else if (body.error === "IdentityRevoked") connection.onSessionEnded?.(message);
   throw new ResponseError(message ?? `The server responded with status ${response.status}.`, body.error, body.reason);
 }
 

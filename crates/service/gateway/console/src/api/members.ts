@@ -42,7 +42,8 @@ export const members = {
   listOwn: (signal: AbortSignal) => getJson<{ memberships: Membership[] }>(`${GATEWAY}.listMemberships`, signal),
   add: (input: { member: string; role: Role; cluster?: string; adopt: boolean }) =>
     postJson<AccessReport>(`${GATEWAY}.addMember`, input),
+  /** Removes one role. The member keeps their others. */
   remove: ({ did, cluster }: Member, options: { adopt: boolean; revoke: boolean }) =>
-    postJson<AccessReport>(`${GATEWAY}.removeMember`, { member: did, cluster, ...options }),
+    postJson<AccessReport>(`${GATEWAY}.removeMember`, { member: did, cluster, keepClusterRoles: true, ...options }),
   revokeAllAccess: () => postJson<AccessReport>(`${GATEWAY}.revokeAllAccess`, {}),
 };

@@ -10,6 +10,8 @@ export interface Patch {
 }
 
 export const objects = {
+  parse: (cluster: string, manifest: string) =>
+    postJson<{ object: JsonObject }>(`${GATEWAY}.parseManifest`, { cluster, manifest }),
   /** Fails with `Conflict` unless the manifest has the object's current resource version. */
   update: (input: { cluster: string; manifest: JsonObject; dryRun: boolean }) =>
     postJson<{ object: JsonObject }>(`${GATEWAY}.updateObject`, input),

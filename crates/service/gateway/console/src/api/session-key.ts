@@ -37,8 +37,8 @@ export function headersWithKey(init?: HeadersInit): Headers {
   return headers;
 }
 
-/** Adds the key to the path of a WebSocket or a download, which cannot have a header. */
-export function pathWithKey(path: string): string {
+/** Adds the key to the path of a WebSocket, which cannot have a header. */
+function pathWithKey(path: string): string {
   const key = sessionKey();
   return key ? `${path}${path.includes("?") ? "&" : "?"}sessionKey=${key}` : path;
 }

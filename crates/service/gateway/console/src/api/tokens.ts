@@ -22,7 +22,7 @@ export interface Token extends Rights {
   createdAt: string;
   expiresAt: string;
   /** `removed` is set for a former member. */
-  author: { did: string; handle?: string; removed?: boolean };
+  author: { did: string; handle?: string; name?: string; removed?: boolean };
   /** Only a rule has these two. */
   oidc?: { issuer: string; claims: Record<string, string> };
   audience?: string;

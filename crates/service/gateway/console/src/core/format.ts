@@ -2,6 +2,7 @@
 
 const numbers = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const dates = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
+const times = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
 export function formatNumber(value: number): string {
   return numbers.format(value);
@@ -10,6 +11,11 @@ export function formatNumber(value: number): string {
 export function formatDate(time: string | number): string {
   const date = new Date(time);
   return Number.isNaN(date.getTime()) ? "–" : dates.format(date);
+}
+
+/** Includes the seconds, for a time that the user may enter again. */
+export function formatTime(time: string | number): string {
+  return times.format(new Date(time));
 }
 
 export function plural(count: number, noun: string): string {
@@ -46,9 +52,14 @@ export function formatAge(time: string): string {
   return seconds < 86_400 ? `${Math.floor(seconds / 3600)}h` : `${Math.floor(seconds / 86_400)}d`;
 }
 
+/** A condition or an Event has one text for all interfaces, in which `(CLI: …)` marks the commands and flags. */
+export function withoutCliHints(message: string): string {
+  return message.replaceAll(/ [(]CLI: [^()]*[)]/g, "");
+}
+
 /** Capitalizes and punctuates a server message. A leading identifier such as `spec.nodes` is left unchanged. */
 export function sentence(message: string): string {
-  const text = message.replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase());
+  const text = withoutCliHints(message).replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase());
   return /(^|[.!?])$/.test(text) ? text : `${text}.`;
 }
 

@@ -1,4 +1,5 @@
-// Routes are stored in the URL fragment, as in `#/clusters/dev/logs?pod=default/web`.
+// Routes are stored in the URL fragment, as in `#/clusters/dev/logs?pod=default/web`. The query before it names
+// the account, so a link within the console must begin with `#`.
 
 /** Stands for the namespace in the route of a cluster-scoped object. */
 export const NO_NAMESPACE = "-";
@@ -18,6 +19,11 @@ function link(segments: string[], query?: Record<string, string>): string {
 export function currentRoute(): { segments: string[]; query: URLSearchParams } {
   const [path = "", query] = location.hash.slice(1).split("?");
   return { segments: path.split("/").filter(Boolean).map(decodeSegment), query: new URLSearchParams(query) };
+}
+
+/** Returns the link to a section, or to the home page. It also works on `/device`, which has no routes. */
+export function sectionLink(section = ""): string {
+  return `${location.pathname === "/" ? "" : "/"}#/${section}`;
 }
 
 export function clusterLink(name: string, tab = "overview", query?: Record<string, string>): string {

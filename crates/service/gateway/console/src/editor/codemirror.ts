@@ -1,4 +1,4 @@
-// The entry point of `/assets/editor.js`: the YAML editor, the diff viewer and the YAML parser.
+// The entry point of `/assets/editor.js`: the YAML editor and the diff viewer. Only the server parses YAML.
 
 import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
 import { yaml } from "@codemirror/lang-yaml";
@@ -8,12 +8,8 @@ import { search, searchKeymap } from "@codemirror/search";
 import { EditorState, type Extension } from "@codemirror/state";
 import { EditorView, highlightSpecialChars, keymap, lineNumbers } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
-import { CORE_SCHEMA, YAMLException, dump, load } from "js-yaml";
+import { dump } from "js-yaml";
 
-/** Aliases can expand a short text to any size. The API server accepts 3 MiB. */
-const MAX_VALUES = 500_000;
-/** Each line that `loadLeniently` indents costs another parse. */
-const MAX_INDENTED_LINES = 200;
 const DIFF_TIMEOUT_MS = 500;
 
 const tint = (colour: string, percent: number) => `color-mix(in srgb, var(--${colour}) ${percent}%, transparent)`;
@@ -89,39 +85,4 @@ export function toYaml(value: unknown): string {
   const text = dump(value, { lineWidth: -1, seqNoIndent: true, noRefs: true, sortKeys: true });
   // js-yaml ends the document after a final `|+` string. A field that the user appends would start a second one.
   return text.endsWith("\n...\n") ? text.slice(0, -"...\n".length) : text;
-}
-
-/**
- * Like kubectl, accepts any indentation inside brackets and quotes, such as a `]` in the column of its key. js-yaml
- * rejects such a line, so this indents it, which does not change the value.
- */
-function loadLeniently(text: string): unknown {
-  const lines = text.split("\n");
-  const padding = " ".repeat(lines.reduce((deepest, line) => Math.max(deepest, line.search(/[^ ?:-]/)), 0) + 1);
-  for (let indented = 0; ; indented++) {
-    try {
-      return load(lines.join("\n"), { schema: CORE_SCHEMA });
-    } catch (error) {
-      const mark = error instanceof YAMLException && error.reason === "deficient indentation" ? error.mark : undefined;
-      if (!mark || indented === MAX_INDENTED_LINES) throw error;
-      lines[mark.line] = padding + (lines[mark.line] ?? "");
-    }
-  }
-}
-
-/** Parses one document into JSON values. Timestamps stay strings. */
-export function fromYaml(text: string): unknown {
-  let values = 0;
-  const check = (key: string, value: unknown) => {
-    if (++values > MAX_VALUES) throw new Error("The document is too large. Check its aliases.");
-    if (typeof value === "number" && !Number.isFinite(value)) throw new Error(`The value of ${key} is not finite.`);
-    return value;
-  };
-  try {
-    return JSON.parse(JSON.stringify(loadLeniently(text), check));
-  } catch (error) {
-    if (!(error instanceof YAMLException)) throw error;
-    const position = error.mark ? ` in line ${error.mark.line + 1}` : "";
-    throw new Error(`The YAML is invalid${position}: ${error.reason}`);
-  }
 }

@@ -31,6 +31,9 @@ function hasRoundedInteger(value: Json): boolean {
   return typeof value === "object" && value !== null && Object.values(value).some(hasRoundedInteger);
 }
 
+/** The edits by object, which outlive their pages. They are only in memory, because they can contain a Secret. */
+export const unsavedEdits = new Map<string, { base: JsonObject; baseText: string; text: string }>();
+
 export class Edit {
   stage: Stage = { name: "editing" };
   text = "";
@@ -38,12 +41,23 @@ export class Edit {
   textVersion = 0;
   private base: JsonObject = {};
   private baseText = "";
+  private readonly key: string;
 
   constructor(
     private readonly target: Target,
-    private readonly yaml: Pick<typeof Editor, "toYaml" | "fromYaml">,
+    private readonly yaml: Pick<typeof Editor, "toYaml">,
   ) {
-    this.reset();
+    const { cluster, object } = target;
+    this.key = `${cluster}/${object().metadata.uid}`;
+    const unsaved = unsavedEdits.get(this.key);
+    if (unsaved) Object.assign(this, unsaved);
+    else this.reset();
+  }
+
+  setText(text: string): void {
+    this.text = text;
+    if (this.isModified) unsavedEdits.set(this.key, { base: this.base, baseText: this.baseText, text });
+    else unsavedEdits.delete(this.key);
   }
 
   get isModified(): boolean {
@@ -76,23 +90,23 @@ export class Edit {
   }
 
   /** Ends a conflict. The text then has the changes of both sides, and `winner`'s values where they conflict. */
-  resolve(latest: JsonObject, winner: Side): void {
-    const { merged } = merge({ base: this.base, mine: this.parse(), theirs: withoutVersions(latest) }, winner);
+  async resolve(latest: JsonObject, winner: Side): Promise<void> {
+    const mine = await this.parse();
+    const { merged } = merge({ base: this.base, mine, theirs: withoutVersions(latest) }, winner);
     this.rebase(latest);
-    this.text = this.yaml.toYaml(merged);
+    this.setText(this.yaml.toYaml(merged));
   }
 
   private rebase(object: JsonObject): void {
     this.base = withoutVersions(object);
     this.baseText = this.yaml.toYaml(this.base);
-    this.text = this.baseText;
+    this.setText(this.baseText);
     this.textVersion += 1;
     this.stage = { name: "editing" };
   }
 
-  private parse(): JsonObject {
-    const object = this.yaml.fromYaml(this.text);
-    if (!isJsonObject(object)) throw new Error("The text must be one object, with apiVersion, kind and metadata.");
+  private async parse(): Promise<JsonObject> {
+    const { object } = await objects.parse(this.target.cluster, this.text);
     const identity = (value: JsonObject) =>
       JSON.stringify([value.apiVersion, value.kind, metadataOf(value).namespace, metadataOf(value).name]);
     if (identity(object) !== identity(this.base)) {
@@ -107,7 +121,7 @@ export class Edit {
   private async submit({ dryRun }: { dryRun: boolean }) {
     const { cluster, resource } = this.target;
     const { namespace, name } = referenceTo(this.target);
-    const mine = this.parse();
+    const mine = await this.parse();
     for (let attempt = 1; ; attempt++) {
       const latest = await getJson<JsonObject>(
         `${collectionPath(cluster, resource, namespace)}/${encodeURIComponent(name)}`,

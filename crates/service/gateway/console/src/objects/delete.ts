@@ -13,11 +13,16 @@ const WARNINGS = new Map([
   ["PersistentVolumeClaim", "The volume's data is deleted too, unless its reclaim policy is Retain."],
   ["Namespace", "All objects in it are deleted too, with the data of their volumes."],
   ["CustomResourceDefinition.apiextensions.k8s.io", "All objects of this kind are deleted too."],
-  ["Deployment.apps", OWNS_PODS],
-  ["StatefulSet.apps", OWNS_PODS],
+  ["PersistentVolume", "Its data is deleted too, unless its reclaim policy is Retain."],
+  ["Deployment.apps", "Its Pods, their logs and its earlier revisions are deleted too. Its volume claims stay."],
+  [
+    "StatefulSet.apps",
+    "Its Pods, their logs and its earlier revisions are deleted too. " +
+      "So are its volumes, if its persistentVolumeClaimRetentionPolicy says so.",
+  ],
   ["DaemonSet.apps", OWNS_PODS],
   ["Job.batch", OWNS_PODS],
-  ["CronJob.batch", OWNS_PODS],
+  ["CronJob.batch", "Its Jobs, their Pods and their logs are deleted too."],
 ]);
 
 export function openDeleteObjectDialog(cluster: string, object: ObjectReference): void {

@@ -1,7 +1,7 @@
 // The Summary view of an object: its status, the cards of its kind, its conditions and its Events.
 
 import { type Child, Fragment, type View, h } from "../core/dom";
-import { formatDate, toWords } from "../core/format";
+import { formatDate, toWords, withoutCliHints } from "../core/format";
 import { objectLink } from "../core/router";
 import { kindId } from "../kubernetes/resources";
 import { fieldSelector, labelSelector } from "../kubernetes/selectors";
@@ -157,7 +157,7 @@ function Conditions({ object }: { object: KubeObject }) {
             Condition: ({ type }) => <strong>{type}</strong>,
             Status: ({ status }) => status,
             Reason: ({ reason }) => reason,
-            Message: ({ message }) => message,
+            Message: ({ message = "" }) => withoutCliHints(message),
           }}
         />
       </Card>

@@ -1,6 +1,7 @@
 // The links, columns and tables that several pages use to list objects.
 
 import { type Child, h } from "../core/dom";
+import { withoutCliHints } from "../core/format";
 import { objectLink } from "../core/router";
 import { kindId } from "../kubernetes/resources";
 import { containerStatuses, eventTime, explainPod, podStatus } from "../kubernetes/status";
@@ -53,6 +54,9 @@ export function eventObjectColumn(cluster: string, { involvedObject, metadata }:
 
 export const EVENT_COLUMNS: Columns<KubeEvent> = {
   Reason: ({ type, reason = "Unknown" }) => <Badge label={reason} tone={type === "Warning" ? "warning" : "neutral"} />,
-  Message: ({ message, count = 1 }) => [message, count > 1 && <span class="muted"> ({count} times)</span>],
+  Message: ({ message = "", count = 1 }) => [
+    withoutCliHints(message),
+    count > 1 && <span class="muted"> ({count} times)</span>,
+  ],
   "Last seen": (event) => <Age time={eventTime(event)} />,
 };

@@ -50,7 +50,6 @@ function createEditor(lifetime: AbortSignal, target: Target, module: typeof Edit
   const canUpdate = target.resource.verbs.includes("update");
   let mounted: Editor.MountedView | undefined;
   lifetime.addEventListener("abort", () => mounted?.destroy());
-  window.addEventListener("beforeunload", (event) => edit.isModified && event.preventDefault(), { signal: lifetime });
   window.addEventListener("hashchange", () => edit.isModified || edit.reset(), { signal: lifetime });
 
   const mounting = (mount: (host: HTMLElement) => Editor.MountedView) => (host: HTMLElement, created: boolean) => {
@@ -60,7 +59,7 @@ function createEditor(lifetime: AbortSignal, target: Target, module: typeof Edit
   };
 
   function setText(text: string) {
-    edit.text = text;
+    edit.setText(text);
     redraw();
   }
 
@@ -131,7 +130,7 @@ function createEditor(lifetime: AbortSignal, target: Target, module: typeof Edit
   function conflict({ latest, conflicts }: StageNamed<"conflict">) {
     const keepMine = () =>
       action.run(async () => {
-        edit.resolve(latest, "mine");
+        await edit.resolve(latest, "mine");
         await edit.review();
       });
     return (
@@ -146,8 +145,9 @@ function createEditor(lifetime: AbortSignal, target: Target, module: typeof Edit
             Yours: ({ mine }) => value(mine),
           }}
         />
+        <ErrorNotice error={action.error} />
         <footer class="end">
-          <Button onclick={() => edit.resolve(latest, "theirs")}>Use the server's values</Button>
+          <Button onclick={() => action.run(() => edit.resolve(latest, "theirs"))}>Use the server's values</Button>
           <Button onclick={keepMine}>Use my values</Button>
         </footer>
       </Card>

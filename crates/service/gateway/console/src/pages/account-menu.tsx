@@ -5,13 +5,21 @@ import { type Session, gateway } from "../api/gateway";
 import { members } from "../api/members";
 import { OPERATOR_DID, accountName } from "../api/names";
 import { describeRoles } from "../api/roles";
-import { selectOwner, selectedOwner } from "../api/selection";
+import { accountUrl, selectedOwner } from "../api/selection";
 import { Fragment, h } from "../core/dom";
 import { Button, Checkbox, inputValue } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Icon } from "../ui/icon";
 import { ThemePicker } from "../ui/theme";
 import { toast, toastError } from "../ui/toast";
+
+const SIGN_OUT_EVERYWHERE =
+  "All browser, command-line and SSH sessions end, and all kubeconfigs are revoked. " +
+  "Your members, invitations and tokens are kept. They and your workloads stop until you sign in again. " +
+  "Clusters keep their objects and volumes, and rented VMs keep running.";
+const OPERATOR_SIGN_OUT =
+  "All browser and remote command-line sessions end, and the kubeconfigs that the Access tabs list are revoked. " +
+  "Your members, invitations and tokens are kept, and your workloads keep running.";
 
 async function revokeAllAccess() {
   const { remainingAccess, unchecked } = await members.revokeAllAccess();
@@ -61,14 +69,11 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
     const form = { revokeAll: false };
     confirm({
       title: "Sign out everywhere?",
-      description:
-        "All browser, command-line and SSH sessions end, and all kubeconfigs are revoked. " +
-        "Your workloads, members and tokens stop working until you sign in again. " +
-        "Clusters keep their objects and volumes, and rented VMs keep running.",
+      description: session.did === OPERATOR_DID ? OPERATOR_SIGN_OUT : SIGN_OUT_EVERYWHERE,
       fields: () => (
         <Checkbox state={form} name="revokeAll">
-          A session was stolen: also delete all rented VMs, remove all members, and revoke all tokens, links, SSH keys
-          and the webhook, including those that I created in other accounts
+          A session was stolen: also delete all rented VMs, remove all members, and revoke all tokens, invitations,
+          share links, header secrets, SSH keys and the webhook, including those that I created in other accounts
         </Checkbox>
       ),
       submitLabel: "Sign out everywhere",
@@ -121,7 +126,7 @@ export function AccountSwitcher({ state }: { state: AccountState }) {
           <select
             aria-label="Working in"
             value={selectedOwner ?? ""}
-            oninput={(event) => selectOwner(inputValue(event))}
+            oninput={(event) => location.assign(accountUrl(inputValue(event) || state.did, "/"))}
           >
             <option value="">Your own account</option>
             {[...owners].map(([did, name]) => (

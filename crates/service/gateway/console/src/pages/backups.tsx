@@ -4,7 +4,7 @@ import type { Account } from "../api/account";
 import { type Backup, gateway } from "../api/gateway";
 import { needsRole } from "../api/roles";
 import { type View, h } from "../core/dom";
-import { formatDate, formatDuration } from "../core/format";
+import { formatDate, formatDuration, formatTime } from "../core/format";
 import { Poller } from "../core/poller";
 import { backupsLink, setTitle } from "../core/router";
 import { Button } from "../ui/controls";
@@ -17,16 +17,19 @@ import { openMomentDialog, openRestoreDialog, openRestoreInPlaceDialog } from ".
 /** Each poll makes the server list its backup storage. */
 const POLL_INTERVAL_MS = 60_000;
 
-function statusBadge({ damaged, incomplete, continuousSince, keptUntil }: Backup) {
+function statusBadge({ damaged, incomplete, continuousSince, keptUntil, undoesRestore }: Backup) {
   if (keptUntil) return <Badge label={`Kept until ${formatDate(keptUntil)}`} tone="neutral" />;
   if (damaged) return <Badge label="Damaged" tone="warning" />;
-  if (continuousSince) return <Badge label={`Continuous since ${formatDate(continuousSince)}`} tone="neutral" />;
-  return incomplete ? <Badge label="Lacks a volume" tone="warning" /> : <Badge label="Complete" tone="good" />;
+  if (continuousSince) return <Badge label={`Continuous since ${formatTime(continuousSince)}`} tone="neutral" />;
+  if (incomplete) return <Badge label="Lacks a volume" tone="warning" />;
+  if (undoesRestore) return <Badge label="Complete, undoes a restore" tone="neutral" />;
+  return <Badge label="Complete" tone="good" />;
 }
 
-function lagAndGaps({ lagSeconds, gaps = [] }: Backup): string[] {
-  const lines = gaps.map(({ from, to }) => `No state between ${formatDate(from)} and ${formatDate(to)}`);
+function remarks({ lagSeconds, gaps = [], undoesRestore }: Backup): string[] {
+  const lines = gaps.map(({ from, to }) => `No state between ${formatTime(from)} and ${formatTime(to)}`);
   if (lagSeconds !== undefined) lines.unshift(`${formatDuration(Math.max(lagSeconds, 1) * 1000)} behind`);
+  if (undoesRestore) lines.push("It has the content that a restore in place replaced");
   return lines;
 }
 
@@ -43,12 +46,14 @@ export function createBackupList(lifetime: AbortSignal, account: Account, cluste
     ...(cluster ? {} : { Cluster: clusterCell }),
     Backup: ({ id, createdAt }: Backup) => [<strong>{formatDate(createdAt)}</strong>, <p class="hint">{id}</p>],
     Age: ({ createdAt }: Backup) => <Age time={createdAt} />,
-    Status: (backup: Backup) => [statusBadge(backup), ...lagAndGaps(backup).map((text) => <p class="hint">{text}</p>)],
+    Status: (backup: Backup) => [statusBadge(backup), ...remarks(backup).map((text) => <p class="hint">{text}</p>)],
   };
   const openPurgeDialog = ({ cluster: name, id }: Backup) =>
     openDialog({
       title: `Purge the deleted cluster ${name}?`,
-      description: "Its objects, vault and volumes are erased, which frees their storage. This cannot be undone.",
+      description:
+        "Its objects, vault and volumes are erased, which frees their storage, and it cannot return with its domains, " +
+        "members and links. This cannot be undone.",
       submitLabel: "Purge cluster",
       destructive: true,
       submit: async () => {

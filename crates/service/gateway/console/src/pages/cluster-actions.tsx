@@ -14,7 +14,6 @@ import { toast, toastError } from "../ui/toast";
 import { AccessField } from "./access-choice";
 import { problemStatus } from "./problems";
 
-const DNS_LABEL = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 const TONES = { Ready: "good", Stopped: "neutral", Deleting: "warning" } as const;
 const SLEEP_BADGES = {
   Asleep: { label: "Asleep", tone: "neutral" },
@@ -51,18 +50,6 @@ export function hasCluster(account: Account, name: string): boolean {
   return findCluster(account, name) !== undefined;
 }
 
-/** Returns the trimmed name of a new cluster. Throws if it is invalid or taken. */
-export function checkNewName(account: Account, text: string): string {
-  const name = text.trim();
-  if (!DNS_LABEL.test(name)) {
-    throw new Error("Use up to 63 lowercase letters, digits and hyphens, with no hyphen at either end.");
-  }
-  if (hasCluster(account, name)) {
-    throw new Error(`You already have a cluster named ${name}. Choose another name.`);
-  }
-  return name;
-}
-
 export function openCreateDialog(account: Account): void {
   const form = { name: "", access: "public" };
   openDialog({
@@ -71,8 +58,9 @@ export function openCreateDialog(account: Account): void {
     fields: () => [<NameField form={form} />, <AccessField id="access" form={form} />],
     submitLabel: "Create cluster",
     submit: async () => {
+      const name = form.name.trim();
       // createCluster is idempotent, and would start an existing cluster.
-      const name = checkNewName(account, form.name);
+      if (hasCluster(account, name)) throw new Error(`This account has a cluster named ${name}. Choose another name.`);
       // An explicit "public" would publish a private cluster that has just taken the name.
       await gateway.createCluster(name, form.access === "private" ? "private" : undefined);
       await account.refresh();
@@ -86,7 +74,8 @@ export function openDeleteDialog(account: Account, name: string): void {
   openDialog({
     title: `Delete ${name}?`,
     description:
-      "Its objects, vault, volumes and logs are deleted, and its kubeconfigs stop working. " +
+      "Its apps, objects, vault, volumes and logs are deleted. Its URLs, domains, kubeconfigs, share links and header " +
+      "secrets stop working, and the roles and invitations for this cluster end. " +
       "If it has volumes and no expiry, you can restore it for 7 days, and its volumes count toward your limit." +
       (account.value?.backups ? " Its backups remain until they expire." : ""),
     fields: () => <Field id="name" label={`Type “${name}” to confirm`} {...bind(form, "name")} />,

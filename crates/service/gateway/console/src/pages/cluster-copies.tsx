@@ -5,14 +5,14 @@ import { type Account, findCluster } from "../api/account";
 import { type Backup, type CopyOptions, gateway } from "../api/gateway";
 import { ResponseError } from "../api/http";
 import { h } from "../core/dom";
-import { formatDate } from "../core/format";
+import { formatDate, formatTime } from "../core/format";
 import { clusterLink } from "../core/router";
 import { Checkbox, Field, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
-import { saveUrl } from "../ui/export";
+import { saveFile } from "../ui/export";
 import { toastUntilDismissed } from "../ui/toast";
 import { AccessField, COPY_DEFAULTS, CopyFields, type CopyForm, toCopyOptions } from "./access-choice";
-import { NameField, checkNewName, hasCluster } from "./cluster-actions";
+import { NameField, hasCluster } from "./cluster-actions";
 
 async function openCluster(account: Account, name: string): Promise<void> {
   await account.refresh();
@@ -29,7 +29,7 @@ export function openForkDialog(account: Account, source: string): void {
     fields: () => [<NameField form={form} />, <CopyFields form={form} />],
     submitLabel: "Fork cluster",
     submit: async () => {
-      const name = checkNewName(account, form.name);
+      const name = form.name.trim();
       await gateway.forkCluster(source, name, toCopyOptions(form));
       await openCluster(account, name);
     },
@@ -41,9 +41,9 @@ export function openExportDialog(name: string): void {
     title: `Export ${name}`,
     description:
       "The archive contains the cluster's objects, Secrets, vault and volumes, and is not encrypted. " +
-      "The download starts when the volumes have been copied.",
+      "Keep this page open until the file is saved.",
     submitLabel: "Download archive",
-    submit: () => Promise.resolve(saveUrl(`${name}.cluster`, gateway.exportClusterUrl(name))),
+    submit: async () => saveFile(`${name}.cluster`, await gateway.exportCluster(name)),
   });
 }
 
@@ -61,7 +61,7 @@ export function openImportDialog(account: Account): void {
     ],
     submitLabel: "Import cluster",
     submit: async () => {
-      const name = checkNewName(account, form.name);
+      const name = form.name.trim();
       if (!archive) throw new Error("Choose the archive to import.");
       await gateway.importCluster(name, archive, toCopyOptions(form));
       await openCluster(account, name);
@@ -76,12 +76,14 @@ function localTime(time: Date): string {
 
 /** Finds the moment of the continuous backup for a time, and continues with the dialog that restores it. */
 export function openMomentDialog(account: Account, last: Backup): void {
-  const form = { time: localTime(new Date(last.createdAt)) };
+  const since = last.continuousSince ?? last.createdAt;
+  const until = Math.max(Date.parse(since), Date.parse(last.createdAt));
+  const form = { time: localTime(new Date(until)) };
   const mode = { inPlace: false };
   openDialog({
     title: `Restore ${last.cluster} to a time`,
     description:
-      `Choose a time between ${formatDate(last.continuousSince ?? last.createdAt)} and ${formatDate(last.createdAt)}. ` +
+      `Choose a time between ${formatTime(since)} and ${formatTime(until)}. ` +
       "The next step shows the last state that was saved before it.",
     fields: () => [
       <Field id="time" label="Time" type="datetime-local" step="1" required {...bind(form, "time")} />,
@@ -133,7 +135,7 @@ export function openRestoreDialog(account: Account, backup: Backup): void {
     ],
     submitLabel: "Restore cluster",
     submit: async () => {
-      const name = checkNewName(account, form.name);
+      const name = form.name.trim();
       const input = { ...form, ...toCopyOptions(copy), source, backup: backup.id, name };
       await gateway.restoreCluster(input).catch((error: unknown) => {
         mayLackVolumes ||= error instanceof ResponseError && error.reason === "MissingVolumes";

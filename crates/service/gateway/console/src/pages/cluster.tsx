@@ -22,6 +22,7 @@ import type { Tab } from "../tabs/tab";
 import { workloadsTab } from "../tabs/workloads";
 import { Button } from "../ui/controls";
 import { Empty, Notice } from "../ui/display";
+import { toastError } from "../ui/toast";
 import { AccessBadge } from "./access-choice";
 import { ClusterBadge, StartStopButton } from "./cluster-actions";
 
@@ -98,7 +99,7 @@ export function createClusterPage(pageLifetime: AbortSignal, account: Account, i
               />
             )}
             {state === "Ready" && (
-              <Button variant="primary" icon="download" onclick={() => openDownloadDialog(name)}>
+              <Button variant="primary" icon="download" onclick={() => void openDownloadDialog(name).catch(toastError)}>
                 Download kubeconfig
               </Button>
             )}

@@ -16,7 +16,6 @@ import { toast } from "../ui/toast";
 
 const POLL_INTERVAL_MS = 10_000;
 const DAY_SECONDS = 86_400;
-const MAX_TOKEN_DAYS = 366;
 /** `sha256:` and twelve digits. */
 const SHORT_DIGEST_LENGTH = 19;
 
@@ -53,7 +52,6 @@ export function createImagesPage(lifetime: AbortSignal, session: Session): View 
             label="Lifetime (days)"
             type="number"
             min="1"
-            max={MAX_TOKEN_DAYS}
             required
             {...bind(form, "days")}
           />

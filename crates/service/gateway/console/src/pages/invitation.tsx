@@ -3,7 +3,7 @@
 import type { Session } from "../api/gateway";
 import { type Offer, invitations } from "../api/invitations";
 import { accountName } from "../api/names";
-import { selectOwner } from "../api/selection";
+import { openInAccount } from "../api/selection";
 import { Action } from "../core/action";
 import { type View, h } from "../core/dom";
 import { setTitle } from "../core/router";
@@ -18,7 +18,7 @@ export function createInvitationPage(session: Session, secret: string, switchAcc
   async function accept() {
     if (!offer) return;
     const { owner, returnTo } = await invitations.accept(secret, offer);
-    selectOwner(owner, returnTo);
+    openInAccount(owner, returnTo);
   }
 
   setTitle("Invitation");

@@ -19,6 +19,20 @@ const POLL_INTERVAL_MS = 10_000;
 const ADOPT_LABEL = "Keep what they created, and make it mine";
 
 const nameOf = (member: Member) => accountName(member, member.did);
+const describeRole = ({ role, cluster }: Member) => `${role} in ${cluster ?? "the whole account"}`;
+
+function describeRemoval(member: Member, otherRoles: string[]): string {
+  const sentences = [`They lose the role ${describeRole(member)}.`];
+  if (otherRoles.length > 0) {
+    const mayBeOwnGrants = member.role === "admin" && !member.cluster;
+    sentences.push(`They keep ${otherRoles.join(", ")}${mayBeOwnGrants ? ", unless they gave it to themselves" : ""}.`);
+  }
+  sentences.push(
+    "What they have created with this role ends at once: kubeconfigs, shells, tokens, registry tokens, share links, " +
+      "header secrets, invitations and the webhook.",
+  );
+  return sentences.join(" ");
+}
 
 export function createMembersPage(lifetime: AbortSignal, account: Account): View {
   const list = new Poller(lifetime, members.list, POLL_INTERVAL_MS);
@@ -58,12 +72,11 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
 
   function confirmRemove(member: Member) {
     const form = { adopt: false, revoke: false };
+    const isOther = ({ did, cluster }: Member) => did === member.did && cluster !== member.cluster;
+    const otherRoles = list.value?.members.filter(isOther).map(describeRole) ?? [];
     openDialog({
-      title: `Remove ${nameOf(member)}?`,
-      description:
-        `They lose ${member.cluster ? `their role in ${member.cluster}` : "all their roles"}. ` +
-        "Their kubeconfigs and shells there end at once, and so do the tokens, share links, header secrets, " +
-        "invitations and webhook that they created.",
+      title: otherRoles.length > 0 ? `Remove a role of ${nameOf(member)}?` : `Remove ${nameOf(member)}?`,
+      description: describeRemoval(member, otherRoles),
       fields: () => (
         <>
           {!selectedOwner && (

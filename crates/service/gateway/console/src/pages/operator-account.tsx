@@ -74,7 +74,7 @@ export function createAccountPage(lifetime: AbortSignal, did: string): View {
       title: `Suspend ${name}?`,
       description:
         "Its sessions and kubeconfigs are revoked, and its nodes are released. Objects and volumes are kept. " +
-        "Its members and tokens do not work until you resume it. " +
+        "Its members, invitations and tokens are kept too, but do not work until you resume it. " +
         "Its rented VMs are released and their disks are deleted, which cannot be undone.",
       fields: () => <Field id="reason" label="Reason" hint="Optional. The owner sees it." {...bind(form, "reason")} />,
       submitLabel: "Suspend",
@@ -86,7 +86,7 @@ export function createAccountPage(lifetime: AbortSignal, did: string): View {
   const confirmResume = (name: string) =>
     openDialog({
       title: `Resume ${name}?`,
-      description: "The account can sign in and run its clusters again, and its members and tokens work again.",
+      description: "The account can sign in and run its clusters, and its members, invitations and tokens work again.",
       submitLabel: "Resume",
       submit: () => update({ suspended: false }, "Account resumed."),
     });

@@ -1,5 +1,6 @@
 // The Tokens page: the tokens and OIDC rules of pipelines, with their authors.
 
+import { accountName } from "../api/names";
 import { needsRole } from "../api/roles";
 import { ACTIONS, type NewToken, OPENINGS, type Token, type TokenAction, type TokenOpening, tokens } from "../api/tokens";
 import { Fragment, type View, h } from "../core/dom";
@@ -15,7 +16,6 @@ import { toast } from "../ui/toast";
 
 const POLL_INTERVAL_MS = 10_000;
 const DAY_SECONDS = 86_400;
-const MAX_TOKEN_DAYS = 366;
 const ACTION_LABELS: Record<TokenAction, string> = {
   deploy: "Deploy apps",
   delete: "Delete apps and clusters",
@@ -30,24 +30,27 @@ const OPENING_LABELS: Record<TokenOpening, string> = {
 
 const patterns = (text: string) => text.split(/[\s,]+/).filter(Boolean);
 
-function Author({ author: { did, handle, removed } }: { author: Token["author"] }) {
+function Author({ author }: { author: Token["author"] }) {
   return (
-    <>
-      <span title={did}>{handle ?? did}</span>
-      {removed && <strong> (removed)</strong>}
-    </>
+    <p class="hint">
+      by <span title={author.did}>{accountName(author, author.did)}</span>
+      {author.removed && <strong> (removed)</strong>}
+    </p>
   );
 }
 
-function Scope({ token: { clusters, forkSources, images } }: { token: Token }) {
+function Scope({ token: { actions, opens = [], clusters, forkSources, images } }: { token: Token }) {
   const lists = Object.entries({ Clusters: clusters, Forks: forkSources, Images: images });
-  return lists
-    .filter(([, names]) => names.length > 0)
-    .map(([label, names]) => (
-      <p>
-        {label}: <code>{names.join(", ")}</code>
-      </p>
-    ));
+  return [
+    <p>{[...actions, ...opens].join(", ") || "read"}</p>,
+    lists
+      .filter(([, names]) => names.length > 0)
+      .map(([label, names]) => (
+        <p class="hint">
+          {label}: <code>{names.join(", ")}</code>
+        </p>
+      )),
+  ];
 }
 
 function Credential({ token: { oidc, audience } }: { token: Token }) {
@@ -97,7 +100,6 @@ export function createTokensPage(lifetime: AbortSignal): View {
             label="Lifetime (days)"
             type="number"
             min="1"
-            max={MAX_TOKEN_DAYS}
             required
             {...bind(form, "days")}
           />
@@ -122,7 +124,7 @@ export function createTokensPage(lifetime: AbortSignal): View {
   const confirmRevoke = ({ id, name }: Token) =>
     openDialog({
       title: `Revoke ${name}?`,
-      description: "Its pipelines lose their access at once, also to their test clusters. Its previews stay.",
+      description: "Its pipelines lose their access at once, and its kubeconfigs are revoked. Its previews stay.",
       submitLabel: "Revoke",
       destructive: true,
       submit: async () => {
@@ -136,7 +138,7 @@ export function createTokensPage(lifetime: AbortSignal): View {
   return () => {
     setTitle("Tokens");
     return (
-      <div key="tokens" class="stack">
+      <div key="tokens" class="stack tokens">
         <header class="row spread">
           <h1>Tokens</h1>
           <Button variant="primary" icon="plus" onclick={openCreateDialog} {...needsRole("admin")}>
@@ -156,19 +158,17 @@ export function createTokensPage(lifetime: AbortSignal): View {
         )}
         <Card
           title="Tokens and rules of pipelines"
-          description="Each stays valid after its author's removal. Create an OIDC rule with socialweb token create."
+          description="A member's token ends with their role admin, unless the owner keeps it."
         >
           {whenLoaded(list, (loaded) => (
             <Table
               rows={loaded.tokens}
               rowKey={({ id }) => id}
               columns={{
-                Name: ({ name }) => <strong>{name}</strong>,
-                Author: ({ author }) => <Author author={author} />,
-                Allows: ({ actions, opens = [] }) => [...actions, ...opens].join(", ") || "read",
-                In: (token) => <Scope token={token} />,
+                Token: ({ name, author }) => [<strong>{name}</strong>, <Author author={author} />],
+                Allows: (token) => <Scope token={token} />,
                 Credential: (token) => <Credential token={token} />,
-                Expires: ({ expiresAt }) => formatDate(expiresAt),
+                Expires: ({ expiresAt }) => <span class="age">{formatDate(expiresAt)}</span>,
               }}
               actions={(token) => (
                 <Button variant="quiet" aria-label={`Revoke ${token.name}`} onclick={() => confirmRevoke(token)}>

@@ -60,7 +60,7 @@ export function openRentDialog(list: Poller<Vm[]>): void {
           {...bind(form, "name")}
         />
         <div class="vm-size">
-          <Field id="vm-cpus" label="CPUs" type="number" min="1" max="64" required {...bind(form, "cpus")} />
+          <Field id="vm-cpus" label="CPUs" type="number" min="1" required {...bind(form, "cpus")} />
           <Field id="vm-memory" label="Memory" required {...bind(form, "memory")} />
           <Field id="vm-disk" label="Disk" required {...bind(form, "disk")} />
         </div>
@@ -71,7 +71,6 @@ export function openRentDialog(list: Poller<Vm[]>): void {
           placeholder="Optional"
           type="number"
           min="1"
-          max="65535"
           {...bind(form, "port")}
         />
         <LifetimeSelect form={form} />

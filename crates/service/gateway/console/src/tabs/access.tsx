@@ -1,8 +1,9 @@
 // The Access tab: the cluster's visitors, connection instructions and its kubeconfigs.
 
 import { loginCommand } from "../api/account";
-import { type Kubeconfig, gateway } from "../api/gateway";
-import { Fragment, type View, h } from "../core/dom";
+import { type Kubeconfig, type KubeconfigOffer, gateway } from "../api/gateway";
+import { accountName } from "../api/names";
+import { Fragment, type View, h, redraw } from "../core/dom";
 import { formatDate } from "../core/format";
 import { Poller } from "../core/poller";
 import { clusterLink } from "../core/router";
@@ -16,35 +17,48 @@ import { toast } from "../ui/toast";
 import type { Tab, TabContext } from "./tab";
 import { createVisitorCards } from "./visitors";
 
-const TTL_SECONDS = { "In 1 hour": 3600, "In 8 hours": 28_800, "In 24 hours": 86_400, Never: 0 };
-type Expiry = keyof typeof TTL_SECONDS;
+const TTL_SECONDS = { "In 1 hour": 3600, "In 8 hours": 28_800, "In 24 hours": 86_400, "In 7 days": 604_800 };
+const DEFAULT_EXPIRY = "In 8 hours";
 
 /** Notifies an open Access tab of a new kubeconfig. */
 const downloads = new EventTarget();
 
 export const accessTab: Tab = { id: "access", title: "Access", availableWhenStopped: true, create };
 
-export function openDownloadDialog(cluster: string): void {
-  let expiry: Expiry = "In 8 hours";
+/** Returns the lifetimes that the server would grant, in seconds by label. */
+function lifetimesIn({ maxTtlSeconds, allowsNoExpiry }: KubeconfigOffer): Map<string, number> {
+  const lifetimes = new Map(Object.entries(TTL_SECONDS).filter(([, seconds]) => seconds <= maxTtlSeconds));
+  // The server shortens a longer lifetime to that of the sign-in.
+  if (maxTtlSeconds < TTL_SECONDS["In 24 hours"]) lifetimes.set("With your sign-in", TTL_SECONDS["In 24 hours"]);
+  if (allowsNoExpiry) lifetimes.set("Never", 0);
+  return lifetimes;
+}
+
+export async function openDownloadDialog(cluster: string): Promise<void> {
+  const { offer } = await gateway.listKubeconfigs(cluster);
+  const lifetimes = lifetimesIn(offer);
+  let expiry = lifetimes.has(DEFAULT_EXPIRY) ? DEFAULT_EXPIRY : "With your sign-in";
+  const access = offer.role ? `has your role ${offer.role} in` : "gives full access to";
   openDialog({
     title: "Download kubeconfig",
-    description: `The file gives full access to ${cluster} until it expires, you revoke it or you sign out.`,
+    description: `The file ${access} ${cluster} until it expires, you revoke it or you sign out.`,
     fields: () => (
-      <Select
-        label="Expires"
-        options={Object.keys(TTL_SECONDS) as Expiry[]}
-        value={expiry}
-        onChange={(value) => (expiry = value)}
-      />
+      <Select label="Expires" options={[...lifetimes.keys()]} value={expiry} onChange={(value) => (expiry = value)} />
     ),
     submitLabel: "Download",
     submit: async () => {
-      const { kubeconfig } = await gateway.getKubeconfig(cluster, TTL_SECONDS[expiry]);
+      const { kubeconfig } = await gateway.getKubeconfig(cluster, lifetimes.get(expiry));
       saveFile(`${cluster}.kubeconfig`, kubeconfig);
       downloads.dispatchEvent(new Event("download"));
       location.hash = clusterLink(cluster, "access");
     },
   });
+  redraw();
+}
+
+function holderOf({ holder, token }: Kubeconfig): string {
+  if (!holder) return `Token ${token}`;
+  return accountName(holder, holder.did) + (holder.removed ? " (removed)" : "");
 }
 
 function kubeconfigStatus({ revoked, noExpiry, notAfter }: Kubeconfig): Status {
@@ -67,17 +81,17 @@ function create(context: TabContext): View {
   const list = new Poller(lifetime, (signal) => gateway.listKubeconfigs(name, signal));
   downloads.addEventListener("download", () => void list.refresh(), { signal: lifetime });
 
-  const confirmRevoke = ({ serial }: Kubeconfig) =>
+  const confirmRevoke = (kubeconfig: Kubeconfig) =>
     openDialog({
-      title: "Revoke this kubeconfig?",
+      title: `Revoke this kubeconfig of ${holderOf(kubeconfig)}?`,
       description:
-        "Its certificate stops working immediately, and its connections are closed. A kubeconfig created with --exec " +
-        "gets a new certificate: to stop that, choose End other sessions in the account menu.",
-      fields: () => <code>{serial}</code>,
+        "Its certificate stops working immediately, and its connections are closed. A kubeconfig that renews itself " +
+        "gets a new certificate until its holder chooses End other sessions in the account menu.",
+      fields: () => <code>{kubeconfig.serial}</code>,
       submitLabel: "Revoke",
       destructive: true,
       submit: async () => {
-        await gateway.revokeKubeconfig(name, serial);
+        await gateway.revokeKubeconfig(name, kubeconfig.serial);
         await list.refresh();
         toast("Kubeconfig revoked.");
       },
@@ -107,6 +121,7 @@ function create(context: TabContext): View {
             rows={kubeconfigs.toSorted(activeThenNewest)}
             rowKey={({ serial }) => serial}
             columns={{
+              Holder: (kubeconfig) => <strong>{holderOf(kubeconfig)}</strong>,
               Serial: ({ serial }) => <code>{serial}</code>,
               Status: (kubeconfig) => <Badge {...kubeconfigStatus(kubeconfig)} />,
               Issued: ({ createdAt }) => createdAt && <Age time={createdAt} />,

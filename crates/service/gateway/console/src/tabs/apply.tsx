@@ -63,7 +63,6 @@ function create({ name, cluster }: TabContext): View {
   function apply({ dryRun }: { dryRun: boolean }) {
     action.run(async () => {
       report = undefined;
-      if (!form.manifests.trim()) throw new Error("The manifest is empty. Paste one, or add the example.");
       report = { dryRun, ...(await gateway.applyManifests({ cluster: name, dryRun, ...form })) };
     });
   }

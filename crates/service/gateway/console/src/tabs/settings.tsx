@@ -11,8 +11,6 @@ import { Card, ErrorNotice } from "../ui/display";
 import { toast } from "../ui/toast";
 import type { Tab, TabContext } from "./tab";
 
-const MAX_INT32 = 2 ** 31 - 1;
-
 interface Editable {
   path: [section: keyof Settings, field: string];
   /** Converts the control's text to the field's value. Defaults to `Number`. */
@@ -21,21 +19,19 @@ interface Editable {
 
 interface Setting extends Editable {
   label: string;
-  min: number;
   hint: string;
 }
 
 const SCALING: Setting[] = [
-  { path: ["nodes", "max"], label: "Maximum nodes", min: 1, hint: "Your account's node limit also applies." },
-  { path: ["nodes", "podsPerNode"], label: "Pods per node", min: 1, hint: "Another node starts above this number." },
-  { path: ["nodes", "holdSeconds"], label: "Idle time (seconds)", min: 0, hint: "How long an unneeded node is kept." },
+  { path: ["nodes", "max"], label: "Maximum nodes", hint: "Your account's node limit also applies." },
+  { path: ["nodes", "podsPerNode"], label: "Pods per node", hint: "Another node starts above this number." },
+  { path: ["nodes", "holdSeconds"], label: "Idle time (seconds)", hint: "How long an unneeded node is kept." },
 ];
 
 const SLEEP: Setting[] = [
   {
     path: ["sleep", "afterSeconds"],
     label: "Sleep after (seconds)",
-    min: 1,
     hint: "The time without traffic or Jobs.",
   },
 ];
@@ -64,13 +60,13 @@ const EXEMPTIONS: (Editable & { label: string; hint: string })[] = [
 ];
 
 const NODE_SIZE: Setting[] = [
-  { path: ["nodes", "cpus"], label: "CPUs", min: 1, hint: "Virtual CPUs of each node." },
-  { path: ["nodes", "memoryMiB"], label: "Memory (MiB)", min: 128, hint: "At least 128 MiB." },
-  { path: ["nodes", "diskMiB"], label: "Disk (MiB)", min: 256, hint: "At least 256 MiB." },
+  { path: ["nodes", "cpus"], label: "CPUs", hint: "Virtual CPUs of each node." },
+  { path: ["nodes", "memoryMiB"], label: "Memory (MiB)", hint: "At least 128 MiB." },
+  { path: ["nodes", "diskMiB"], label: "Disk (MiB)", hint: "At least 256 MiB." },
 ];
 
 const STORAGE: Setting[] = [
-  { path: ["storage", "limitMiB"], label: "Volume limit (MiB)", min: 0, hint: "The total size of persistent volumes." },
+  { path: ["storage", "limitMiB"], label: "Volume limit (MiB)", hint: "The total size of persistent volumes." },
 ];
 
 export const settingsTab: Tab = { id: "settings", title: "Settings", availableWhenStopped: true, create };
@@ -111,7 +107,6 @@ function create({ account, name, cluster }: TabContext): View {
           <Field
             id={path[1]}
             type="number"
-            max={MAX_INT32}
             placeholder={placeholder}
             {...attributes}
             value={textOf(setting)}
@@ -213,7 +208,7 @@ function create({ account, name, cluster }: TabContext): View {
       />
       <Card
         title="Delete this cluster"
-        description="Permanently deletes its objects, vault, volumes and logs."
+        description="Deletes its apps, objects, vault, volumes and logs."
         actions={
           <Button variant="danger" onclick={() => openDeleteDialog(account, name)} {...needsRole("admin", name)}>
             Delete cluster

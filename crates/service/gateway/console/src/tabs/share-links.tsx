@@ -6,7 +6,6 @@ import {
   type CredentialKind,
   SECRET_HEADER,
   clusterAccess,
-  parsePageUrl,
   shareLink,
 } from "../api/access";
 import { apps } from "../api/deploy";
@@ -24,7 +23,6 @@ import { Table } from "../ui/table";
 import type { TabContext } from "./tab";
 
 const LIST_INTERVAL_MS = 60_000;
-const MAX_NAME_CHARS = 63;
 const DAY_SECONDS = 86_400;
 const TTL_SECONDS = {
   "In 1 hour": 3600,
@@ -47,7 +45,7 @@ interface CredentialForm {
 function CredentialFields({ form, expiries }: { form: CredentialForm; expiries: Expiry[] }) {
   return (
     <>
-      <Field id="credential-name" label="Name" maxlength={MAX_NAME_CHARS} required {...bind(form, "name")} />
+      <Field id="credential-name" label="Name" required {...bind(form, "name")} />
       <Select label="Expires" options={expiries} value={form.expiry} onChange={(expiry) => (form.expiry = expiry)} />
     </>
   );
@@ -58,8 +56,9 @@ export function createShareLinksCard({ lifetime, name, cluster }: TabContext, se
   const appList = new Poller(lifetime, (signal) => apps.listIn(name, signal), LIST_INTERVAL_MS);
   let created: { id: string; label: string; text: string } | undefined;
 
-  function create(kind: CredentialKind, form: CredentialForm) {
-    return clusterAccess.createCredential(name, { kind, name: form.name.trim(), ttlSeconds: TTL_SECONDS[form.expiry] });
+  function create(kind: CredentialKind, form: CredentialForm, page?: string) {
+    const ttlSeconds = TTL_SECONDS[form.expiry];
+    return clusterAccess.createCredential(name, { kind, name: form.name.trim(), ttlSeconds, page });
   }
 
   function openLinkDialog() {
@@ -85,9 +84,9 @@ export function createShareLinksCard({ lifetime, name, cluster }: TabContext, se
       ),
       submitLabel: "Create link",
       submit: async () => {
-        const page = parsePageUrl(cluster(), form.page.trim());
-        const { credential, token } = await create("link", form);
-        created = { id: credential.id, label: "the share link", text: shareLink(page, token) };
+        const page = form.page.trim();
+        const { credential, token } = await create("link", form, page);
+        created = { id: credential.id, label: "the share link", text: shareLink(new URL(page), token) };
         await settings.refresh();
       },
     });

@@ -1,16 +1,17 @@
 // Cards, badges and the loading, empty and error states.
 
-import { NetworkError } from "../api/http";
+import { NetworkError, ResponseError } from "../api/http";
 import { type Child, h } from "../core/dom";
 import { formatAge, formatDate, sentence } from "../core/format";
 import type { Poller } from "../core/poller";
+import { sectionLink } from "../core/router";
 import type { Status } from "../kubernetes/status";
 import { Button } from "./controls";
 import { Icon, type IconName } from "./icon";
 
 export function Brand() {
   return (
-    <a class="brand" href="/#/" aria-label="socialweb.computer">
+    <a class="brand" href={sectionLink()} aria-label="socialweb.computer">
       <img src="/assets/icon.svg" alt="" width="26" height="26" />
       <span>
         socialweb<span class="muted">.computer</span>
@@ -104,9 +105,29 @@ export function Skeleton() {
   );
 }
 
+/** Renders nothing for a failure. Any other refusal lasts until the role or the cluster changes, so a retry is useless. */
+function refusalOf(error?: Error): Child {
+  if (!(error instanceof ResponseError)) return undefined;
+  if (error.reason === "RoleRequired") {
+    return (
+      <Empty icon="key" title="Your role does not include this">
+        {sentence(error.message)}
+      </Empty>
+    );
+  }
+  if (error.code !== "ClusterNotRunning") return undefined;
+  return (
+    <Empty icon="pause" title="The cluster is stopped">
+      Its objects and volumes are kept. Start the cluster to see this.
+    </Empty>
+  );
+}
+
 /** Renders a poller's value, or its loading or error state. A stale value stays visible below the error. */
 export function whenLoaded<T>(source: Poller<T>, render: (value: T) => Child): Child {
   const { value, error } = source;
+  const refusal = refusalOf(error);
+  if (refusal) return refusal;
   // The offline banner already reports network errors.
   if (value !== undefined) return [!(error instanceof NetworkError) && <ErrorNotice error={error} />, render(value)];
   if (!error) return <Skeleton />;

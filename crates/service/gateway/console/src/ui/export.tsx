@@ -19,15 +19,10 @@ export function Snippet({ label, text }: { label: string; text: string }) {
   );
 }
 
-export function saveUrl(name: string, url: string): void {
+export function saveFile(name: string, content: string | Blob): void {
   const link = document.createElement("a");
   link.download = name;
-  link.href = url;
+  link.href = URL.createObjectURL(new Blob([content], { type: "application/octet-stream" }));
   link.click();
-}
-
-export function saveFile(name: string, text: string): void {
-  const url = URL.createObjectURL(new Blob([text], { type: "application/octet-stream" }));
-  saveUrl(name, url);
-  setTimeout(() => URL.revokeObjectURL(url), OBJECT_URL_LIFETIME_MS);
+  setTimeout(() => URL.revokeObjectURL(link.href), OBJECT_URL_LIFETIME_MS);
 }

@@ -1,0 +1,101 @@
+// A failed export and the server's refusals appear in their dialogs, and replaced content is not offered as a backup.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import type { Page, Route } from "playwright-core";
+import { input, runScenario } from "./harness.ts";
+import { IMAGE, button, checkPage, field, link, openTab, row, signIn, submitDialog, waitForText } from "./steps.ts";
+
+/** The ID of a backup of the public cluster shop, from a time at which it was private. */
+const { backup } = input as typeof input & { backup: string };
+
+const alert = (page: Page) => page.getByRole("dialog").getByRole("alert");
+
+async function failExport(page: Page) {
+  const truncating = createServer((_, response) => {
+    response.writeHead(200, { "content-length": 1000 }).write("part", () => response.socket?.end());
+  });
+  await once(truncating.listen(0, "127.0.0.1").unref(), "listening");
+  const url = `http://127.0.0.1:${(truncating.address() as AddressInfo).port}/`;
+  let downloads = 0;
+  page.on("download", () => downloads++);
+
+  await openTab(page, "Settings");
+  await button(page, "Export").click();
+  const failures: [(route: Route) => Promise<void>, string][] = [
+    [(route) => route.abort("connectionrefused"), "The server cannot be reached"],
+    [(route) => route.fulfill({ status: 502, body: "Bad Gateway" }), "status 502"],
+    [(route) => route.continue({ url }), "The export was interrupted"],
+  ];
+  for (const [answer, message] of failures) {
+    await page.route(/[.]exportCluster/, answer, { times: 1 });
+    await button(page, "Download archive").click();
+    await waitForText(alert(page), message);
+  }
+  await checkPage(page, "export");
+  assert.equal(downloads, 0);
+  await Promise.all([page.waitForEvent("download"), submitDialog(page, "Download archive")]);
+  truncating.close();
+}
+
+async function refuseInput(page: Page) {
+  await field(page, "Maximum nodes").fill("99999999999");
+  await button(page, "Save changes").click();
+  await waitForText(page.getByRole("alert"), "spec.nodes.max must be a whole number of at most 2147483647");
+  await button(page, "Fork").click();
+  await field(page, "Name").fill("My Fork");
+  await button(page, "Fork cluster").click();
+  await waitForText(alert(page), "A cluster name must have 1 to 63 lowercase letters");
+  await submitDialog(page, "Cancel");
+  await button(page, "Delete cluster").click();
+  await waitForText(page.getByRole("dialog"), /apps.*volumes.*domains.*share links.*roles and invitations/);
+  await submitDialog(page, "Cancel");
+}
+
+async function explainLargePod(page: Page) {
+  const containers = [{ name: "large", image: IMAGE, resources: { requests: { cpu: "500" } } }];
+  await openTab(page, "Apply");
+  const pod = { apiVersion: "v1", kind: "Pod", metadata: { name: "large" }, spec: { containers } };
+  await field(page, "Manifest").fill(JSON.stringify(pod));
+  await button(page, "Apply").click();
+  await row(page, "large", "created").waitFor();
+  for (const tab of ["Workloads", "Events"]) {
+    await openTab(page, tab);
+    await waitForText(row(page), "it requests cpu 500");
+    assert.doesNotMatch(await page.getByRole("main").innerText(), /cluster update|--/);
+  }
+}
+
+async function restoreInPlace(page: Page) {
+  await openTab(page, "Backups");
+  await button(page, `Restore in place: shop from ${backup}`).click();
+  await field(page, "Type “shop” to confirm").fill("shop");
+  await button(page, "Replace content").click();
+  assert.match(await alert(page).innerText(), /is public now; make it private first[.]$/);
+  await field(page, "Make the data public, even if it was private").check();
+  await submitDialog(page, "Replace content");
+  const toast = await page.getByText(/Backup \S+ has the replaced content/).innerText();
+  const undoBackup = /Backup (\S+)/.exec(toast)?.[1] ?? assert.fail(toast);
+  await button(page, "Dismiss").click();
+
+  await openTab(page, "Backups");
+  await row(page, undoBackup, "Complete, undoes a restore").waitFor();
+  await checkPage(page, "undo");
+  await link(page, "Clusters").click();
+  await link(page, "All backups").click();
+  assert.doesNotMatch(await row(page, "shop", "Complete").innerText(), new RegExp(undoBackup));
+}
+
+await runScenario(
+  async (page) => {
+    await signIn(page);
+    await link(page, "shop").click();
+    await failExport(page);
+    await refuseInput(page);
+    await explainLargePod(page);
+    await restoreInPlace(page);
+  },
+  [/exportCluster|CONTENT_LENGTH_MISMATCH/, /status of 400.*(updateCluster|forkCluster)/, /status of 409/],
+);
