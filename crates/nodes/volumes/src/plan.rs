@@ -276,14 +276,14 @@ impl Usage {
             let [requested, limit, used] = [bytes, limit, used_elsewhere + self.bytes].map(quantity);
             format!(
                 "{requested} more would exceed the account's volume limit of {limit} ({used} in use across its clusters \
-                 and its registry); delete a volume or an image, erase a deleted cluster with `cluster purge`, or ask the \
+                 and its registry); delete a volume or an image, erase a deleted cluster (CLI: `cluster purge`), or ask the \
                  operator to raise the limit"
             )
         } else if self.bytes.saturating_add(bytes) > inventory.max_bytes {
             let [requested, limit, used] = [bytes, inventory.max_bytes, self.bytes].map(quantity);
             format!(
                 "{requested} more would exceed the cluster's storage limit of {limit} ({used} in use); delete a volume, or \
-                 raise the limit with `cluster update --storage-limit` (at most `serve --max-cluster-storage`)"
+                 raise the limit (CLI: `cluster update --storage-limit`, at most `serve --max-cluster-storage`)"
             )
         } else {
             *self = Self { bytes: self.bytes + bytes, volumes: self.volumes + volumes };

@@ -101,7 +101,7 @@ pub fn link_url(site_url: &str, token: &str) -> Result<String, Error> {
 pub async fn update(workspace: &Client, cluster: &Cluster, change: &Change) -> Result<Cluster, Error> {
     let edit = |rules: &mut Rules| {
         if let Some(paths) = &change.exempt_paths {
-            rules.exempt_paths.clone_from(paths);
+            rules.exempt_paths = crate::syntax::paths(&paths.join(" "));
         }
         rules.open_load_balancers = change.open_load_balancers.unwrap_or(rules.open_load_balancers);
     };
@@ -180,8 +180,8 @@ pub fn closed_ports_warning(before: &Cluster, after: &Cluster) -> Option<String>
         return None;
     }
     Some(format!(
-        "the LoadBalancers of a private cluster are closed; `cluster access update {} --load-balancers open` gives them \
-         new ports",
+        "the LoadBalancers of a private cluster are closed; they get new ports when you open them \
+         (CLI: `cluster access update {} --load-balancers open`)",
         name_of(after)
     ))
 }

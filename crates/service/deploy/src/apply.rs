@@ -49,6 +49,9 @@ pub struct Deployed {
     /// The mistakes that the run has found, but that do not prevent it.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// The effects of the run that its settings or its release do not show.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// The secrets whose values the run has replaced or removed. A dry run lists none.
     #[serde(default)]
     pub changed_secrets: Vec<String>,
@@ -73,11 +76,12 @@ impl Deployed {
         let container = objects::find_container(&deployment["spec"]["template"]["spec"]["containers"]);
         let mut warnings = objects::volume_warnings(settings, &desired);
         for key in settings.secrets.iter().filter(|(_, value)| value.is_empty()).map(|(key, _)| key) {
-            warnings.push(format!("the secret {key} is empty; check its source, or remove it with --unset {key}"));
+            warnings.push(format!("the secret {key} is empty; check its source, or remove it (CLI: --unset {key})"));
         }
         Self {
             cluster: name_of(cluster).to_owned(),
             warnings,
+            notes: Vec::new(),
             changed_secrets: Vec::new(),
             expires_at: cluster.expires_at(),
             settings_version: SETTINGS_VERSION,
@@ -134,6 +138,7 @@ async fn run(
     let now = Timestamp::now();
     let changed_secrets = OnceLock::new();
     let base_warning = OnceLock::new();
+    let notes = OnceLock::new();
     let literal = Settings { is_literal: true, ..settings.clone() };
     crate::retry_conflicts(|| async {
         let mut update = Update::read(Some(client), cluster, settings, now).await?;
@@ -165,6 +170,7 @@ async fn run(
                 "{name} belongs to the project {project}, whose next run returns it to its Compose file"
             ));
         }
+        deployed.notes.clone_from(notes.get_or_init(|| describe_volumes(&update)));
         deployed.warnings.extend(preview_warning);
         deployed.warnings.extend(volume_warning);
         if !dry_run {
@@ -191,6 +197,29 @@ fn check_image_volumes(update: &Update<'_>) -> Result<(), Error> {
         declared: normalized(settings.image_defaults.iter().flat_map(|image| &image.volumes).map(String::as_str)),
     };
     objects::check_moved_volumes(&settings.name, &working.template, update.template(), &report)
+}
+
+/// Names the volumes that the run expands, and those that it takes over from a deleted app.
+fn describe_volumes(update: &Update<'_>) -> Vec<String> {
+    let mut notes = Vec::new();
+    let mut inherited = Vec::new();
+    for (path, claim) in objects::persistent_mounts(&update.template()["spec"]) {
+        if let Some((_, desired)) = update.expansions().find(|(current, _)| current["metadata"]["name"] == claim) {
+            let size = claims::describe_request(desired);
+            notes.push(format!("the volume {path} is being expanded to {size}"));
+        }
+        if update.remains.has_claim(claim) {
+            inherited.push(path);
+        }
+    }
+    if !inherited.is_empty() {
+        let name = &update.settings.name;
+        notes.push(format!(
+            "the new app gets the data in {} and any secrets of the deleted app {name}",
+            inherited.join(", ")
+        ));
+    }
+    notes
 }
 
 /// Scripts repeat the command of a database. An app with a URL has always restarted at each run.

@@ -3,11 +3,12 @@
 use crate::hosts::Address;
 use crate::objects::{
     Kind, NAME_LABEL, PROJECT_LABEL, annotation, arguments, deployed_at, find_container, has_url, is_managed,
-    main_port, managed_selector, persistent_mounts, template_deployed_at,
+    main_port, managed_selector, persistent_mounts, template_deployed_at, unescape,
 };
 use crate::releases::{Health, History, Release, pause};
 use crate::{
-    Error, NAMESPACE, check_name, command, container_failure, elements, list_path, name_of, short_names, text,
+    ContainerSettings, Crash, Error, NAMESPACE, OwnVolume, check_name, command, container_failure, elements, list_path,
+    name_of, short_names, text,
 };
 use api::Cluster;
 use controller_runtime::{Client, DeleteOptions, ListOptions, Propagation};
@@ -101,6 +102,15 @@ pub struct AppDetails {
     /// The command that runs before each deployment. `…` stands for the arguments until they are revealed.
     #[serde(rename = "releaseCommand", default, skip_serializing_if = "Vec::is_empty")]
     pub release_command: Vec<String>,
+    /// The settings of its container.
+    #[serde(default)]
+    pub container: ContainerSettings,
+    /// The claims that were created for it, including those that it no longer mounts.
+    #[serde(rename = "ownVolumes", default)]
+    pub own_volumes: Vec<OwnVolume>,
+    /// The last crash of a present Pod of the current release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crash: Option<Crash>,
 }
 
 /// The result of [`delete_app`].
@@ -174,6 +184,9 @@ impl AppList {
     pub fn add(&mut self, cluster: &Cluster, apps: Result<Vec<App>, impl std::fmt::Display>) {
         match apps {
             Ok(apps) => self.apps.extend(apps),
+            Err(_) if !cluster.is_running() => {
+                self.warnings.push(format!("cluster {:?} is stopped, so its apps are not listed", name_of(cluster)));
+            }
             Err(error) => self.warnings.push(format!("cannot list the apps of {}: {error}", name_of(cluster))),
         }
     }
@@ -189,7 +202,7 @@ impl AppDetails {
         let (references, literals): (Vec<&Value>, Vec<&Value>) =
             elements(&container["env"]).iter().partition(|variable| variable["valueFrom"].is_object());
         let name_of = |variable: &Value| text(&variable["name"]).to_owned();
-        let entry_of = |variable: &Value| (name_of(variable), text(&variable["value"]).replace("$$", "$"));
+        let entry_of = |variable: &Value| (name_of(variable), unescape(&variable["value"]));
         let volumes: BTreeMap<String, String> =
             persistent_mounts(pod).map(|(path, claim)| (path.to_owned(), claim.to_owned())).collect();
         let claims =
@@ -198,10 +211,18 @@ impl AppDetails {
         let current = history.current().number;
         let mut app = App::new(cluster, &deployment, &ingress, history.health());
         app.check_pods(client, &deployment).await?;
+        let selector = format!("{},{NAME_LABEL}={name}", managed_selector());
+        let list: Value = client.get_json(&list_path("/api/v1", "pods", &selector)).await?;
+        let pods = elements(&list["items"]);
+        let is_current = |pod: &&Value| template_deployed_at(pod) == deployed_at(&deployment);
+        let current_pods: Vec<&Value> = pods.iter().filter(is_current).collect();
         Ok(Self {
             app,
+            container: ContainerSettings::of(container),
+            own_volumes: OwnVolume::list(client, name).await?,
+            crash: Crash::read(client, cluster, &current_pods).await,
             short_name: short_names::requested(cluster, &ingress).next().map(str::to_owned),
-            ready_pods: ready_pods(client, name).await?,
+            ready_pods: ready_pods(pods),
             port: main_port(container),
             depends_on: names(annotation(&deployment["spec"]["template"], START_AFTER_ANNOTATION))
                 .map(str::to_owned)
@@ -220,11 +241,8 @@ impl AppDetails {
         })
     }
 
-    /// Adds the arguments of the release command, if `client` may read the Secret that has them.
+    /// Adds the arguments of the commands, if `client` may read the Secret that has them.
     pub async fn reveal_arguments(&mut self, client: &Client) -> Result<(), Error> {
-        if self.release_command.is_empty() {
-            return Ok(());
-        }
         let mut template = read_deployment(client, &self.app.name).await?["spec"]["template"].take();
         let Some(secret) = arguments::secret_of(&template) else { return Ok(()) };
         let values = match crate::secrets::read_values(client, &self.app.name, secret).await {
@@ -232,6 +250,7 @@ impl AppDetails {
             result => result?.unwrap_or_default(),
         };
         arguments::reveal(&mut template, &values);
+        self.container = ContainerSettings::of(find_container(&template["spec"]["containers"]));
         self.release_command = arguments::abbreviate(command::release_command(&template));
         Ok(())
     }
@@ -243,13 +262,11 @@ fn pod_failure(deployment: &Value, pods: &[Value]) -> Option<String> {
     current.find_map(container_failure).map(|failure| failure.message)
 }
 
-async fn ready_pods(client: &Client, name: &str) -> Result<Vec<String>, Error> {
-    let selector = format!("{},{NAME_LABEL}={name}", managed_selector());
-    let list: Value = client.get_json(&list_path("/api/v1", "pods", &selector)).await?;
+fn ready_pods(pods: &[Value]) -> Vec<String> {
     let is_ready = |pod: &&Value| pod["metadata"]["deletionTimestamp"].is_null() && crate::rollout::is_ready(pod);
-    let mut pods: Vec<&Value> = elements(&list["items"]).iter().filter(is_ready).collect();
+    let mut pods: Vec<&Value> = pods.iter().filter(is_ready).collect();
     pods.sort_by_key(|pod| std::cmp::Reverse(text(&pod["metadata"]["creationTimestamp"])));
-    Ok(pods.iter().map(|pod| text(&pod["metadata"]["name"]).to_owned()).collect())
+    pods.iter().map(|pod| text(&pod["metadata"]["name"]).to_owned()).collect()
 }
 
 /// Reads the Deployment of an app.
@@ -275,13 +292,10 @@ pub(crate) async fn delete_objects(
 ) -> Result<DeletedApp, Error> {
     let selector = ListOptions::labels(format!("{},{NAME_LABEL}={name}", managed_selector()));
     let mut result = DeletedApp::default();
-    let mut other_apps = Vec::new();
+    let mut shared_claims = BTreeSet::new();
     if delete_volumes {
-        let others = ListOptions::labels(format!("{},{NAME_LABEL}!={name}", managed_selector()));
-        other_apps = client.dynamic(Kind::Deployment.api_kind()).list(NAMESPACE, &others).await?;
+        shared_claims = crate::remains::claims_of_other_apps(client, name).await?;
     }
-    let other_mounts = other_apps.iter().flat_map(|app| persistent_mounts(&app["spec"]["template"]["spec"]));
-    let shared_claims: BTreeSet<&str> = other_mounts.map(|(_, claim)| claim).collect();
     for kind in [Kind::Ingress, Kind::Service, Kind::Deployment, Kind::Secret, Kind::PersistentVolumeClaim] {
         let api = client.dynamic(kind.api_kind());
         for object in api.list(NAMESPACE, &selector).await? {

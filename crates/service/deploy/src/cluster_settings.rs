@@ -67,9 +67,10 @@ impl ClusterSettings {
         // The present release would be public until the new one works, and would stay so if that fails.
         if self.access == Some(AccessMode::Public) && existing.is_some_and(Cluster::is_private) {
             return Err(Error::Conflict(format!(
-                "cluster {name:?} is private, and a deployment does not make it public; omit the access, and run \
-                 `cluster update {name} --access public` when the release works"
-            )));
+                "cluster {name:?} is private, and a deployment does not make it public; omit the access, and make it \
+                 public when the release works"
+            ))
+            .with_cli_hint(format!(", with `cluster update {name} --access public`")));
         }
         if self.isolation() != isolation::Change::default() && self.fork_of.is_none() {
             let message = "the settings for outbound connections and CronJobs need a fork; name its source";

@@ -125,8 +125,9 @@ impl ImageDefaults {
             }
         };
         Err(Error::Invalid(format!(
-            "the first deployment needs the port on which the container serves HTTP, {hint}; for a database or a worker, pass --no-url"
-        )))
+            "the first deployment needs the port on which the container serves HTTP, {hint}; a database or a worker needs no URL"
+        ))
+        .with_cli_hint(", so pass --no-url for it"))
     }
 
     /// Returns the port that an app without a URL opens with this `command`, which is empty for the image's own. A worker

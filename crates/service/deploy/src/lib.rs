@@ -11,9 +11,12 @@ mod certificates;
 mod claims;
 mod cluster_settings;
 pub mod command;
+mod container_settings;
 pub mod controller;
+mod crashes;
 mod domains;
 mod failures;
+mod form;
 mod hosts;
 mod image_defaults;
 pub mod isolation;
@@ -25,24 +28,30 @@ mod probe;
 pub mod project;
 mod releases;
 mod remains;
+mod removed_url;
 mod rollback;
 mod rollout;
 mod secrets;
 mod settings;
 mod short_names;
 mod stored_messages;
+pub mod syntax;
 mod urls;
 
 pub use apply::{Deployed, deploy, new_cluster, preview_in_fork, preview_in_new_cluster};
 pub use apps::{App, AppDetails, AppList, DeletedApp, delete_app};
 pub use cluster_settings::{CLUSTER_ANNOTATIONS, ClusterSettings};
+pub use container_settings::ContainerSettings;
+pub use crashes::Crash;
 pub use failures::{Failure, container_failure, scaling_failure};
+pub use form::Form;
 pub use image_defaults::{HealthCheck, ImageDefaults, ImageDocument};
 pub use logs::{LogLine, LogQuery, Logs};
 pub use origin::Origin;
 pub use private_urls::has_private_routes;
 pub use probe::{probe, probe_url};
 pub use releases::{MAX_TIMEOUT_SECONDS, Outcome, Release, pinned_image};
+pub use remains::OwnVolume;
 pub use rollback::Rollback;
 pub use rollout::{NO_INGRESS, Phase, PreviousRelease, Rollout, Step};
 pub(crate) use settings::check_name;
@@ -79,11 +88,25 @@ pub enum Error {
     #[error("the cluster has no Deployment {0:?}")]
     NotFound(String),
     /// The cluster has no Deployment with this name that `deploy` has created.
-    #[error("the cluster has no app {0:?}; `app list` shows all apps and their clusters")]
+    #[error("the cluster has no app {0:?}")]
     NoApp(String),
     /// The cluster refused a request, or did not respond.
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// Another error, with advice that holds only in a terminal.
+    #[error("{error}{cli_hint}")]
+    WithCliHint {
+        /// The cause, and any advice for all interfaces.
+        error: Box<Error>,
+        /// Starts with its own separator.
+        cli_hint: String,
+    },
+}
+
+impl Error {
+    fn with_cli_hint(self, hint: impl Into<String>) -> Self {
+        Self::WithCliHint { error: Box::new(self), cli_hint: hint.into() }
+    }
 }
 
 /// Repeats a read and a write while they conflict with another writer.

@@ -10,6 +10,7 @@ use controller_runtime::{Client, ClientError, encode};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 const DEFAULT_LINES: u32 = 100;
 const MAX_LINES: u32 = 1000;
@@ -53,14 +54,27 @@ impl LogQuery {
         }
         let deployment = read_deployment(client, name).await?;
         if !cluster.is_asleep() {
-            return self.read_pods(client, &deployment).await;
+            let logs = self.read_pods(client, &deployment).await?;
+            return Ok(self.add_saved(client, name, logs).await?);
+        }
+        let cluster = name_of(cluster);
+        let warning = format!("the cluster is asleep, so the log ends there (CLI: `cluster wake {cluster}` wakes it)");
+        Ok(self.add_saved(client, name, Logs { lines: Vec::new(), warnings: vec![warning] }).await?)
+    }
+
+    /// Fills a log that is shorter than requested with the lines of the Pods that a sleep has ended.
+    async fn add_saved(self, client: &Client, name: &str, mut logs: Logs) -> Result<Logs, ClientError> {
+        let missing_count = (self.lines.unwrap_or(DEFAULT_LINES) as usize).saturating_sub(logs.lines.len());
+        if missing_count == 0 {
+            return Ok(logs);
         }
         let mut lines = saved::read(client, name).await?;
+        let present_pods: BTreeSet<&str> = logs.lines.iter().map(|line| line.pod.as_str()).collect();
+        lines.retain(|line| !present_pods.contains(line.pod.as_str()));
         lines.retain(|line| self.since.is_none_or(|since| line.time.as_second() >= since.as_second()));
-        lines.drain(..lines.len().saturating_sub(self.lines.unwrap_or(DEFAULT_LINES) as usize));
-        let cluster = name_of(cluster);
-        let warning = format!("the cluster is asleep, so the log ends there; `cluster wake {cluster}` wakes it");
-        Ok(Logs { lines, warnings: vec![warning] })
+        lines.drain(..lines.len().saturating_sub(missing_count));
+        lines.append(&mut logs.lines);
+        Ok(Logs { lines, ..logs })
     }
 
     async fn read_pods(self, client: &Client, deployment: &Value) -> Result<Logs, Error> {
@@ -77,7 +91,7 @@ impl LogQuery {
             logs.warnings.push("no container has started yet".to_owned());
         } else if started.len() > MAX_PODS {
             logs.warnings
-                .push(format!("only the logs of {MAX_PODS} Pods are shown; use `kubectl logs` for the others"));
+                .push(format!("only the logs of {MAX_PODS} Pods are shown (CLI: use `kubectl logs` for the others)"));
         }
         for pod in started.into_iter().take(MAX_PODS) {
             let pod = text(&pod["metadata"]["name"]);
@@ -124,7 +138,7 @@ impl Logs {
         if is_cut || log.lines().count() >= MAX_LINES as usize {
             let limit = MAX_BYTES_PER_POD >> 10;
             self.warnings.push(format!(
-                "the log of Pod {pod} is cut to its last {MAX_LINES} lines or {limit} KiB; use `kubectl logs`"
+                "the log of Pod {pod} is cut to its last {MAX_LINES} lines or {limit} KiB (CLI: use `kubectl logs`)"
             ));
         }
         for line in log.lines().take(MAX_LINES as usize) {

@@ -3,18 +3,20 @@
 //! An existing object is edited rather than generated again, so that changes from kubectl or the console are kept.
 
 pub(crate) mod arguments;
+mod container;
 mod image_volumes;
 mod network;
 mod project;
 mod volumes;
 
 pub(crate) use arguments::ARGUMENT_KEY_PREFIX;
+pub(crate) use container::unescape;
 pub(crate) use image_volumes::{check_moved_volumes, mount_volumes, reported_volumes};
 pub(crate) use network::{has_url, http_port, main_port, remove_ingress_port};
 pub(crate) use project::{GIVEN_VARIABLES_ANNOTATION, IMAGE_ANNOTATION, PROJECT_LABEL};
 pub(crate) use volumes::{
-    JOINING_CPU_MILLIS, JOINING_MEMORY_MIB, claim_name, has_claims, keep_volumes, persistent_mounts, replaced_mount,
-    short_hash, volume_warnings,
+    JOINING_CPU_MILLIS, JOINING_MEMORY_MIB, OUTGROWN_ANNOTATION, claim_name, has_claims, keep_volumes,
+    persistent_mounts, replaced_mount, short_hash, volume_warnings,
 };
 
 use crate::apply::{SOURCE_ANNOTATION, repository};
@@ -24,6 +26,7 @@ use crate::releases::pause;
 use crate::{Error, NAMESPACE, Settings, elements, private_urls, secrets, short_names, text, urls};
 use api::Cluster;
 use api::volumes::GROW_ANNOTATION;
+use container::edit_container;
 use data_encoding::BASE64;
 use jiff::Timestamp;
 use node_api::apps::{PROBE_EARLY_ANNOTATION, START_AFTER_ANNOTATION};
@@ -48,6 +51,8 @@ pub(crate) const PORT_NAME: &str = "http";
 /// The annotation of an Ingress that lists the domains from a project's file, so that a later run can remove them.
 const DECLARED_DOMAINS_ANNOTATION: &str = "socialweb.computer/declared-domains";
 const DEFAULT_VOLUME_MIB: u32 = 1024;
+pub(crate) const DEFAULT_CPU_MILLIS: u32 = 100;
+const DEFAULT_MEMORY: &str = "64Mi";
 
 /// The kinds of a deployment's objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -231,7 +236,7 @@ pub(crate) fn is_terminating(object: &Value) -> bool {
 
 pub(crate) fn check_editable<'a>(kind: Kind, name: &str, object: &'a Value) -> Result<&'a Value, Error> {
     let problem = if !is_managed(object) {
-        "exists, and `deploy` did not create it; choose another name or another cluster"
+        "exists, and belongs to no app; choose another name or another cluster"
     } else if is_terminating(object) {
         "is being deleted; try again when it is gone"
     } else {
@@ -240,7 +245,7 @@ pub(crate) fn check_editable<'a>(kind: Kind, name: &str, object: &'a Value) -> R
     Err(Error::Conflict(format!("{kind:?} {name:?} {problem}")))
 }
 
-fn new_object(kind: Kind, name: &str, settings: &Settings) -> Value {
+pub(crate) fn new_object(kind: Kind, name: &str, settings: &Settings) -> Value {
     let labels = app_labels(&settings.name);
     let mut object = match kind {
         Kind::Secret => json!({"data": {}}),
@@ -257,7 +262,7 @@ fn new_object(kind: Kind, name: &str, settings: &Settings) -> Value {
                 "enableServiceLinks": false,
                 "containers": [{
                     "name": CONTAINER,
-                    "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}},
+                    "resources": {"requests": {"cpu": format!("{DEFAULT_CPU_MILLIS}m"), "memory": DEFAULT_MEMORY}},
                 }],
             }},
         }}),
@@ -456,39 +461,10 @@ pub(crate) fn find_container(list: &Value) -> &Value {
     elements(list).iter().find(|container| container["name"] == CONTAINER).unwrap_or(&Value::Null)
 }
 
-fn edit_container(container: &mut Value, settings: &Settings, had_url: bool, has_url: bool) -> Result<(), Error> {
-    if settings.image.is_empty() && container["image"].is_null() {
-        return Err(Error::Invalid(format!("the app {} does not exist yet, so it needs an image", settings.name)));
-    }
-    if !settings.image.is_empty() && container["image"] != settings.image.as_str() {
-        container["image"] = settings.image.as_str().into();
-        // The server's default depends on the tag.
-        remove(container, "imagePullPolicy");
-    }
-    if let Some(command) = &settings.command {
-        remove(container, "args");
-        edit_list(container, "command", |words| *words = command.iter().map(|word| escape(word).into()).collect());
-    }
-    if let Some(memory_mib) = settings.memory_mib {
-        for bound in ["requests", "limits"] {
-            container["resources"][bound]["memory"] = format!("{memory_mib}Mi").into();
-        }
-    }
-    if let Some(cpu_millis) = settings.cpu_millis {
-        container["resources"]["requests"]["cpu"] = format!("{cpu_millis}m").into();
-    }
-    network::edit_container(container, settings, had_url, has_url)?;
-    edit_list(container, "env", |variables| {
-        variables.retain(|variable| !settings.is_unset(text(&variable["name"])));
-        for (name, value) in &settings.env {
-            upsert(variables, "name", json!({"name": name, "value": escape(value)}));
-        }
-        for name in settings.secrets.keys() {
-            let source = json!({"secretKeyRef": {"name": secret_name(settings), "key": name, "optional": true}});
-            upsert(variables, "name", json!({"name": name, "valueFrom": source}));
-        }
-    });
-    Ok(())
+/// Gives the Service and the Ingress of an app what its URL needs.
+pub(crate) fn add_url(service: &mut Value, ingress: &mut Value, settings: &Settings, cluster: &Cluster) {
+    network::add_ingress_port(service, settings.project.is_some());
+    edit_ingress(ingress, settings, cluster);
 }
 
 /// Returns the address for which an Ingress gets a rule.

@@ -79,6 +79,9 @@ impl Plan {
         // A refused volume or name leaves all releases as they are.
         let new_claims: BTreeMap<&String, &Value> = updates.iter().flat_map(Update::new_claims).collect();
         claims::create(client, &new_claims.into_values().collect::<Vec<_>>()).await?;
+        for update in &updates {
+            update.expand_claims(client).await?;
+        }
         for settings in &plan.services {
             crate::claim_short_name(workspace, client, cluster, settings, may_move).await?;
         }

@@ -3,7 +3,7 @@
 //! A *run* of `deploy` or `app rollback` writes a template with a new `deployed-at` annotation and a [`Submission`]. The
 //! controller stores a [`Record`] for each template that it sees, including those from edits with kubectl.
 
-mod changes;
+pub(crate) mod changes;
 mod history;
 pub(crate) mod pause;
 mod record;
@@ -56,6 +56,9 @@ pub struct Release {
     /// The cause of its failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// The end of the log of its failed Pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<String>,
     /// The user or the token that made it, or `server`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub author: Option<String>,
@@ -69,9 +72,12 @@ pub struct Release {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
     /// In the result of a rollback, its earlier failure, its origin in a preview's source, and the secrets that differ
-    /// from its own or are missing.
+    /// from its own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// In the result of a rollback, what it changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub effects: Vec<String>,
 }
 
 impl Release {
@@ -83,11 +89,13 @@ impl Release {
             outcome: record.outcome,
             assumed: record.findings.is_assumed,
             cause: record.findings.cause.clone(),
+            log: record.findings.log.clone(),
             author: record.description.author.clone(),
             changes: record.description.changes.clone(),
             current,
             digest: record.findings.digest.clone(),
             warnings: Vec::new(),
+            effects: Vec::new(),
         }
     }
 }

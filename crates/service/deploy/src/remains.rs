@@ -3,11 +3,13 @@
 //! Each claim that outlasts the app describes it in an annotation, so the description ends with the data.
 
 use crate::apply::Lineage;
+use crate::claims::capacity_bytes;
 use crate::objects::{self, Kind, NAME_LABEL, PROJECT_LABEL, annotation, managed_selector, persistent_mounts};
 use crate::{NAMESPACE, Settings, Volume, private_urls, text};
 use controller_runtime::{Client, ClientError, ListOptions, Patch};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 const DELETED_APP_ANNOTATION: &str = "socialweb.computer/deleted-app";
 
@@ -28,6 +30,42 @@ pub(crate) struct Remains {
     pub(crate) has_private_url: bool,
     /// The claim at each path.
     mounts: Vec<(String, String)>,
+    claims: Vec<String>,
+}
+
+/// A claim that outlasts its app, unless the deletion includes the volumes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OwnVolume {
+    /// The name of the claim.
+    pub claim: String,
+    /// Its size, or 0 until it is bound.
+    pub capacity_bytes: i64,
+    /// Whether another app mounts it, so that it is always kept.
+    pub is_shared: bool,
+}
+
+impl OwnVolume {
+    /// Lists the claims of an app, including those that it no longer mounts.
+    pub(crate) async fn list(client: &Client, app: &str) -> Result<Vec<Self>, ClientError> {
+        let claims = list_claims(client, app).await?;
+        if claims.is_empty() {
+            return Ok(Vec::new());
+        }
+        let shared = claims_of_other_apps(client, app).await?;
+        let describe = |claim: &Value| {
+            let name = text(&claim["metadata"]["name"]);
+            Self { claim: name.to_owned(), capacity_bytes: capacity_bytes(claim), is_shared: shared.contains(name) }
+        };
+        Ok(claims.iter().map(describe).collect())
+    }
+}
+
+pub(crate) async fn claims_of_other_apps(client: &Client, app: &str) -> Result<BTreeSet<String>, ClientError> {
+    let others = ListOptions::labels(format!("{},{NAME_LABEL}!={app}", managed_selector()));
+    let others = client.dynamic(Kind::Deployment.api_kind()).list(NAMESPACE, &others).await?;
+    let mounts = others.iter().flat_map(|app| persistent_mounts(&app["spec"]["template"]["spec"]));
+    Ok(mounts.map(|(_, claim)| claim.to_owned()).collect())
 }
 
 impl Remains {
@@ -41,10 +79,15 @@ impl Remains {
                 remains.lineage = Some(description.lineage);
                 remains.has_private_url |= description.has_private_url;
                 let name = text(&claim["metadata"]["name"]);
+                remains.claims.push(name.to_owned());
                 remains.mounts.extend(description.path.map(|path| (path, name.to_owned())));
             }
         }
         Ok(remains)
+    }
+
+    pub(crate) fn has_claim(&self, name: &str) -> bool {
+        self.claims.iter().any(|claim| claim == name)
     }
 
     /// Adds the volumes that the app had, unless the settings name their paths.

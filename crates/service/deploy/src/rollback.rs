@@ -1,8 +1,11 @@
 //! Submits a release that repeats an earlier one.
 
+mod effects;
+
 use crate::cluster_settings::is_preview;
 use crate::objects::{self, Kind, deployed_at};
 use crate::releases::{Draft, History, Origin, Record, Release, Submission, check_timeout};
+use crate::removed_url::Restoration;
 use crate::secrets::{self, Secrets, Values};
 use crate::{Error, NAMESPACE, Outcome, check_name, urls};
 use api::Cluster;
@@ -24,6 +27,9 @@ pub struct Rollback {
     /// Also restores the secret values of that release.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub with_secrets: bool,
+    /// Only returns the effects and the warnings.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
     /// The time in which the release must work. The default is 600.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_seconds: Option<u32>,
@@ -70,44 +76,33 @@ impl Rollback {
             source: Some(target.number),
             ..Submission::default()
         };
-        if !self.with_secrets {
-            let describe = |key: &String| warning(name, key, target.number, &current_values, recorded.is_some());
-            // A Pod does not start without a file that it mounts.
-            let is_restored = |key: &String| {
-                key.starts_with(secrets::CONFIG_KEY_PREFIX)
-                    || (key.starts_with('.') && !current_values.contains_key(key))
-            };
-            let (files, kept): (Vec<String>, Vec<String>) = differing.into_iter().partition(is_restored);
-            release.warnings = kept.iter().map(describe).collect();
-            if let Some(recorded) = &recorded
-                && !files.is_empty()
-            {
-                if history.last_working().is_none() {
-                    secrets.update_shared(client, &files, recorded).await?;
-                }
-                values = Some(secrets::with_entries(current_values, &files, recorded));
-                submission.changed_secrets = files;
+        // A Pod must not run without a value or a file that its release reads.
+        let is_restored = |key: &String| {
+            self.with_secrets || key.starts_with(secrets::CONFIG_KEY_PREFIX) || !current_values.contains_key(key)
+        };
+        let (restored, kept): (Vec<String>, Vec<String>) = differing.into_iter().partition(is_restored);
+        let number = target.number;
+        let warn = |key: &String| {
+            let command = format!("app rollback {name} --to {number} --with-secrets");
+            format!(
+                "the secret {key} has another value than in release {number}, and keeps it (CLI: `{command}` restores it)"
+            )
+        };
+        release.warnings = kept.iter().map(warn).collect();
+        match &recorded {
+            Some(recorded) if self.with_secrets || !restored.is_empty() => {
+                values = Some(secrets::with_entries(current_values, &restored, recorded));
             }
-        } else if let Some(recorded) = &recorded {
-            let restored = secrets::with_entries(current_values, &differing, recorded);
-            if history.last_working().is_none() {
-                secrets.update_shared(client, &differing, &restored).await?;
-            }
-            values = Some(restored);
-            submission.changed_secrets = differing;
-        } else if !secrets::references(&target.template, name).is_empty() {
-            return Err(Error::Invalid(format!(
-                "the secret values of release {} are not recorded; omit --with-secrets, and deploy them with --secret",
-                target.number
-            )));
+            Some(_) => {}
+            None => self.check_unrecorded(name, target, &restored)?,
         }
+        submission.changed_secrets.clone_from(&restored);
         if let Some(cause) = &target.findings.cause {
             release.warnings.push(format!("release {} has failed before: {cause}", target.number));
         }
         if is_from_source(target, &history, cluster) {
             release.warnings.push(format!(
-                "release {} comes from the cluster that this preview was forked from, and lacks the preview's changes; \
-                 `app get` lists the other releases",
+                "release {} comes from the cluster that this preview was forked from, and lacks the preview's changes",
                 target.number
             ));
         }
@@ -121,11 +116,44 @@ impl Rollback {
         let urls = urls::read(client, cluster, &template).await?;
         urls::set_values(&mut template, &urls);
         objects::keep_volumes(&deployment["spec"]["template"], &mut template);
+        let mut current = deployment["spec"]["template"].clone();
+        objects::pin_image(&mut current, history.current().findings.digest.as_deref());
+        release.effects = effects::describe(client, &current, &template, &restored, number).await?;
+        let mut restoration = None;
+        if objects::has_url(&template) {
+            restoration = Restoration::read(client, cluster, &deployment).await?;
+            release.effects.extend(restoration.as_ref().map(Restoration::describe));
+        }
+        if self.dry_run {
+            return Ok(release);
+        }
+        if let Some(restoration) = restoration {
+            restoration.write(client).await?;
+        }
+        if let Some(values) = &values
+            && history.last_working().is_none()
+        {
+            secrets.update_shared(client, &restored, values).await?;
+        }
         objects::replace_template(&mut deployment, template);
         let now = Timestamp::now();
         Draft { deployment, values, submission }.submit(client, &secrets, now).await?;
         release.deployed_at = now.to_string();
         Ok(release)
+    }
+
+    /// Refuses a rollback that needs secret values which `target` has not recorded.
+    fn check_unrecorded(&self, app: &str, target: &Record, missing: &[String]) -> Result<(), Error> {
+        let problem = format!("the secret values of release {} are not recorded", target.number);
+        if !missing.is_empty() {
+            let keys = missing.join(", ");
+            return Err(Error::Invalid(format!("{problem}, and it needs {keys:.512}; add those secrets first")));
+        }
+        if self.with_secrets && !secrets::references(&target.template, app).is_empty() {
+            let error = Error::Invalid(format!("{problem}; roll back without them"));
+            return Err(error.with_cli_hint(", by omitting --with-secrets"));
+        }
+        Ok(())
     }
 
     fn select<'a>(&self, name: &str, history: &'a History) -> Result<&'a Record, Error> {
@@ -139,7 +167,9 @@ impl Rollback {
             let missing = || Error::Invalid(format!("{name} has no earlier release that has worked"));
             return history.previous().ok_or_else(missing);
         };
-        let missing = || Error::Invalid(format!("{name} has no release {number}; `app get` lists its releases"));
+        let missing = || {
+            Error::Invalid(format!("{name} has no release {number}")).with_cli_hint("; `app get` lists its releases")
+        };
         history.records.iter().find(|record| record.number == number).ok_or_else(missing)
     }
 }
@@ -158,14 +188,4 @@ fn differing_keys(app: &str, target: &Record, current: &Values, recorded: Option
         None => !current.contains_key(*key),
     };
     keys.into_iter().filter(differs).map(str::to_owned).collect()
-}
-
-fn warning(app: &str, key: &str, number: u64, current: &Values, is_recorded: bool) -> String {
-    let state = if current.contains_key(key) { "has another value than in" } else { "is missing, but was set in" };
-    let fix = if is_recorded {
-        format!("`app rollback {app} --to {number} --with-secrets` restores it")
-    } else {
-        "deploy it with --secret".to_owned()
-    };
-    format!("the secret {key} {state} release {number}; {fix}")
 }

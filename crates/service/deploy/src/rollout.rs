@@ -125,6 +125,9 @@ pub struct Rollout {
     /// Whether the release has failed only because of another service of its project.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_aborted: bool,
+    /// Whether the cluster is asleep, so that no Pod of a ready release runs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub asleep: bool,
 }
 
 /// The objects from which a [`Rollout`] follows.
@@ -164,13 +167,15 @@ impl Rollout {
             ..Snapshot::new(cluster, deployment, pods, Timestamp::now())
         };
         let mut rollout = judged::report(&history, &snapshot);
+        rollout.asleep = cluster.is_asleep();
         rollout.has_private_url = rollout.url.is_some() && crate::private_urls::is_private_app(client, name).await?;
         if rollout.outcome == Some(Outcome::Pending)
             && pause::is_paused(&snapshot.deployment)
             && let Some(app) = command::find_earlier(client, &snapshot.deployment).await?
         {
             let cancel = format!("app cancel {app} --cluster {}", crate::name_of(cluster));
-            rollout.message = format!("waiting for the command of an earlier release of {app}; `{cancel}` stops it");
+            rollout.message =
+                format!("waiting for the command of an earlier release of {app} (CLI: `{cancel}` stops it)");
         }
         // Reading a log would wake a suspended cluster.
         if let Some(pod) = &rollout.pod
@@ -202,6 +207,7 @@ impl Rollout {
             was_interrupted: false,
             command: None,
             is_aborted: false,
+            asleep: false,
         }
     }
 
@@ -258,15 +264,16 @@ pub(crate) fn is_ready(pod: &Value) -> bool {
 
 /// Returns the end of the log of the current container, or else of the previous one.
 pub(crate) async fn read_log(client: &Client, pod: &str) -> Option<String> {
-    let path = format!("{}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}", log_path(pod));
-    for is_previous in [false, true] {
-        match client.get_text(&format!("{path}&previous={is_previous}")).await {
-            Ok(log) if !log.is_empty() => return Some(log),
-            // A container that has never started has no log.
-            _ => {}
-        }
+    match read_container_log(client, pod, false).await {
+        Some(log) => Some(log),
+        None => read_container_log(client, pod, true).await,
     }
-    None
+}
+
+/// A container that has never started has no log.
+pub(crate) async fn read_container_log(client: &Client, pod: &str, is_previous: bool) -> Option<String> {
+    let path = format!("{}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}&previous={is_previous}", log_path(pod));
+    client.get_text(&path).await.ok().filter(|log| !log.is_empty())
 }
 
 /// Asks the Pod's node whether it has restarted the app's container. Only then does it serve a previous log.
@@ -330,9 +337,10 @@ impl<'a> Snapshot<'a> {
             _ if self.deployment["spec"]["replicas"] == 0 => {
                 Rollout::failed(Step::Node, "the Deployment is scaled to 0; set its replicas to 1 or more")
             }
-            _ if self.is_held() => {
-                Rollout::failed(Step::Node, "the Deployment is paused; run `kubectl rollout resume`")
-            }
+            _ if self.is_held() => Rollout::failed(
+                Step::Node,
+                "the Deployment is paused; remove its spec.paused (CLI: `kubectl rollout resume`)",
+            ),
             _ if !self.is_complete() => Rollout { previous_release: self.previous_release(), ..self.assess_pods() },
             Some(address) => self.assess_route(address),
             None => Rollout::new(Phase::Ready, Step::Done, "the Pods are ready"),

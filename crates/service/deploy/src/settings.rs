@@ -101,6 +101,16 @@ pub struct Settings {
     /// The [`Release::author`](crate::Release::author). A gateway sets it from the caller.
     #[serde(skip)]
     pub author: Option<String>,
+    /// Whether a user has made these settings in a [`Form`](crate::Form), which shows the newest release. The run then
+    /// starts from that release even while it is pending, and replaces nothing that the user has not named.
+    #[serde(skip)]
+    pub(crate) is_from_form: bool,
+    /// The secrets that such a run may replace with variables.
+    #[serde(skip)]
+    pub(crate) exposed_secrets: BTreeSet<String>,
+    /// Whether the Pods return to the default reservation of memory, without a limit.
+    #[serde(skip)]
+    pub(crate) resets_memory: bool,
     /// The name of the project whose run has made these settings.
     #[serde(skip)]
     pub(crate) project: Option<String>,

@@ -68,7 +68,7 @@ pub(crate) enum AppCommand {
     },
     /// Return an app with its data to a backup. This replaces the content of its whole cluster, after a backup of that
     Restore(AppRestoreOptions),
-    /// Return to an earlier release. Volumes stay as they are, and by default so do the values of secrets
+    /// Return to an earlier release. Volumes keep their data, and by default secrets keep their values
     Rollback {
         /// The app's name
         name: String,

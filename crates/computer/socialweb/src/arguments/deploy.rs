@@ -2,9 +2,8 @@
 
 use super::remote::RemoteFlags;
 use super::units;
-use apimachinery::quantity::Quantity;
 use clap::{Args, ValueEnum};
-use deploy::Volume;
+use deploy::{Volume, syntax};
 use std::path::PathBuf;
 
 #[derive(Args, Debug)]
@@ -30,13 +29,13 @@ pub struct DeployOptions {
     #[arg(long, value_name = "KEY[=APP]", help_heading = "Container")]
     pub(crate) url_env: Vec<String>,
     /// Mount a persistent volume, such as /data or /data:5Gi. Without a size, a new one starts with 1Gi and grows
-    #[arg(long = "volume", value_name = "PATH[:SIZE]", value_parser = parse_volume, help_heading = "Container")]
+    #[arg(long = "volume", value_name = "PATH[:SIZE]", value_parser = syntax::volume, help_heading = "Container")]
     pub(crate) volumes: Vec<Volume>,
     /// The memory that each Pod reserves, and its limit, such as 512Mi. At first it reserves 64Mi and has no limit
     #[arg(long, value_name = "SIZE", value_parser = units::mebibytes, help_heading = "Container")]
     pub(crate) memory: Option<u32>,
     /// The CPUs that each Pod reserves, such as 0.5 or 500m. At first 0.1
-    #[arg(long, value_name = "CPUS", value_parser = parse_cpu_millis, help_heading = "Container")]
+    #[arg(long, value_name = "CPUS", value_parser = syntax::cpu_millis, help_heading = "Container")]
     pub(crate) cpu: Option<u32>,
     /// A Pod gets traffic only while a GET request for this path succeeds. With '', an open port suffices again
     #[arg(long, value_name = "PATH", help_heading = "Container")]
@@ -142,21 +141,6 @@ pub(crate) enum ImageSource {
     Docker,
     Podman,
     Registry,
-}
-
-fn parse_cpu_millis(text: &str) -> Result<u32, &'static str> {
-    let millis = Quantity::parse(text).ok().and_then(|quantity| u32::try_from(quantity.milli_value()).ok());
-    millis.ok_or("expected a number of CPUs, such as 2, 0.5 or 500m")
-}
-
-fn parse_volume(text: &str) -> Result<Volume, String> {
-    match text.split_once(':') {
-        None => Ok(Volume::new(text, None)),
-        Some((_, target)) if target.starts_with('/') => {
-            Err("a directory of this host cannot be mounted; give only the path in the container".to_owned())
-        }
-        Some((path, size)) => Ok(Volume::new(path, Some(units::mebibytes(size)?))),
-    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Parsers for sizes, durations and addresses.
 
+use deploy::syntax::DECIMAL_BASE;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-const DECIMAL_BASE: f64 = 1000.0;
 const BINARY_BASE: f64 = 1024.0;
 
 /// Parses a size such as `512Mi`, `2Gi` or `1.5G` into MiB, rounding up. A number without a unit is in MiB.
@@ -40,23 +40,8 @@ pub fn capacity(text: &str) -> Result<Capacity, String> {
     Ok(Capacity { mib, warning })
 }
 
-/// `base` is the factor between the units without `i`.
 fn parse_size(text: &str, base: f64) -> Result<u32, String> {
-    const MIB: f64 = 1024.0 * 1024.0;
-    let syntax_error = || "expected a size such as 512Mi, 2Gi or 1Ti; a number without a unit is in MiB".to_owned();
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-    let unit_bytes = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "mi" | "mib" => MIB,
-        "ki" | "kib" => 1024.0,
-        "gi" | "gib" => MIB * 1024.0,
-        "ti" | "tib" => MIB * MIB,
-        "m" | "mb" => base.powi(2),
-        "g" | "gb" => base.powi(3),
-        "t" | "tb" => base.powi(4),
-        _ => return Err(syntax_error()),
-    };
-    let mib = (number.parse::<f64>().map_err(|_| syntax_error())? * unit_bytes / MIB).ceil();
-    if mib > f64::from(i32::MAX) { Err(format!("the maximum is {} MiB", i32::MAX)) } else { Ok(mib as u32) }
+    deploy::syntax::size_mib(text, base).map_err(|error| error.to_string())
 }
 
 /// Parses a duration such as `90s`, `5m`, `1h30m` or `7d` into seconds, rounding up. A number without a unit is in
@@ -133,7 +118,7 @@ mod tests {
         for text in ["", "Gi", "-1", "1,5Gi", "2Xi"] {
             assert!(mebibytes(text).unwrap_err().starts_with("expected a size"), "{text}");
         }
-        assert_eq!(mebibytes("9999Ti").unwrap_err(), "the maximum is 2147483647 MiB");
+        assert_eq!(mebibytes("9999Ti").unwrap_err(), "the size must be less than 2048Ti");
     }
 
     #[test]

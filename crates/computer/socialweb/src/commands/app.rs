@@ -191,6 +191,10 @@ fn describe(details: &AppDetails, rollout: Option<&Rollout>, volumes: &[VolumeSt
     if rollout.is_none() {
         lines.extend(app.failure.iter().map(|cause| format!("failure:   {cause}")));
     }
+    if let Some(crash) = &details.crash {
+        lines.push(format!("restarts:  {}; the container of {} last {}", crash.restarts, crash.pod, crash.cause));
+        lines.extend(indented(crash.log.as_deref()));
+    }
     lines.extend(app.project.iter().map(|project| format!("project:   {project}")));
     lines.extend(details.depends_on.iter().map(|other| format!("needs:     {other}")));
     if !details.release_command.is_empty() {
@@ -208,9 +212,17 @@ fn describe(details: &AppDetails, rollout: Option<&Rollout>, volumes: &[VolumeSt
     let rows: Vec<_> = details.releases.iter().map(release_row).collect();
     lines.push(String::new());
     lines.push(table(&["RELEASE", "OUTCOME", "DEPLOYED", "AUTHOR", "CHANGES", "IMAGE"], &rows).trim_end().to_owned());
-    let failures = details.releases.iter().filter_map(|release| Some((release.revision, release.cause.as_ref()?)));
-    lines.extend(failures.map(|(number, cause)| format!("release {number} has failed: {cause}")));
+    for release in &details.releases {
+        if let Some(cause) = &release.cause {
+            lines.push(format!("release {} has failed: {cause}", release.revision));
+            lines.extend(indented(release.log.as_deref()));
+        }
+    }
     lines.join("\n")
+}
+
+fn indented(log: Option<&str>) -> impl Iterator<Item = String> {
+    log.unwrap_or_default().lines().map(|line| format!("    {line}"))
 }
 
 fn release_row(release: &Release) -> Vec<String> {
@@ -236,17 +248,14 @@ async fn roll_back(
 ) -> Result<()> {
     let release = target.roll_back(name, rollback).await?;
     release.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
+    release.effects.iter().for_each(|effect| eprintln!("note: {}", printable(effect)));
     let mut state = "is returning to";
     if let Some(flags) = wait {
         Wait { target, name, deployed_at: &release.deployed_at, flags }.run().await?;
         state = "runs";
     }
-    let kept = if rollback.with_secrets { "its volumes" } else { "its volumes and the values of its secrets" };
     output.print(&release, || {
-        printable(&format!(
-            "{name} {state} the former release {} ({}); {kept} were not rolled back",
-            release.revision, release.image
-        ))
+        printable(&format!("{name} {state} the former release {} ({})", release.revision, release.image))
     })
 }
 

@@ -88,7 +88,8 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     report_warnings(&deployed);
     let Deployed { cluster, name, namespace, image, url, .. } = &deployed;
     if deployed.unchanged {
-        eprintln!("{} is unchanged, and is not restarted", printable(name));
+        let state = if deployed.notes.is_empty() { "is unchanged, and is" } else { "is" };
+        eprintln!("{} {state} not restarted", printable(name));
         if !options.no_wait {
             wait_for_unchanged(&target, name, &options).await?;
         }
@@ -266,5 +267,6 @@ fn report_objects(deployed: &Deployed) {
 }
 
 fn report_warnings(deployed: &Deployed) {
+    deployed.notes.iter().for_each(|note| eprintln!("note: {}", printable(note)));
     deployed.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
 }

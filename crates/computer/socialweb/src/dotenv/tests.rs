@@ -26,7 +26,7 @@ const CASES: [(&str, &str); 20] = [
 ];
 
 fn parse_text(text: &str) -> Result<BTreeMap<String, String>> {
-    parse(text.as_bytes(), &|name| std::env::var(name).ok())
+    Ok(parse(text.as_bytes(), Some(&|name: &str| std::env::var(name).ok()))?)
 }
 
 #[test]

@@ -15,22 +15,34 @@ pub(super) struct Base {
     pub(super) secrets: Secrets,
     /// `None` for a new app.
     pub(super) history: Option<History>,
+    /// The run of the pending release, if that is the base.
+    pub(super) pending: Option<Submission>,
 }
 
 impl Base {
-    pub(super) async fn read(client: &Client, app: &str, current: &Objects) -> Result<Self, Error> {
+    pub(super) async fn read(client: &Client, settings: &Settings, current: &Objects) -> Result<Self, Error> {
+        let app = settings.name.as_str();
         let mut objects = current.clone();
         let mut history = None;
+        let mut pending = None;
         if let Some(deployment) = objects.get_mut(&(Kind::Deployment, app.to_owned())) {
             objects::check_editable(Kind::Deployment, app, deployment)?;
             let history = history.insert(History::read(client, deployment).await?);
             let mut template = history.base().template.clone();
             if history.base().number != history.current().number {
                 let trial = history.trial().unwrap_or_default();
-                if trial.project.is_none() {
+                trial.undo_scaling(deployment);
+                if settings.is_from_form && history.current().outcome != Outcome::Failed {
+                    // The other services of that run would return to their earlier releases.
+                    if trial.project.is_some() {
+                        let message = format!("the project of {app} is being deployed; try again when that has ended");
+                        return Err(Error::Conflict(message));
+                    }
+                    template = history.current().template.clone();
+                    pending = Some(trial);
+                } else if trial.project.is_none() {
                     objects::keep_volumes(&deployment["spec"]["template"], &mut template);
                 }
-                trial.undo_scaling(deployment);
             }
             secrets::refer_to_shared(&mut template, app);
             if let Some(annotations) = template.pointer_mut("/metadata/annotations") {
@@ -40,7 +52,14 @@ impl Base {
         }
         let last_working = history.as_ref().and_then(History::last_working);
         let secrets = Secrets::read(client, app, last_working).await?;
-        if let Some(values) = secrets.current_values(last_working) {
+        let mut values = secrets.current_values(last_working);
+        if let Some(trial) = &pending
+            && let Some(name) = &trial.secret
+            && let Some(submitted) = secrets::read_values(client, app, name).await?
+        {
+            values = Some(secrets::with_entries(values.unwrap_or_default(), &trial.changed_secrets, &submitted));
+        }
+        if let Some(values) = values {
             let name = secrets::shared_name(app);
             let missing = secrets::new_secret(app, &name, &values);
             let secret = objects.entry((Kind::Secret, name)).or_insert(missing);
@@ -51,7 +70,7 @@ impl Base {
                 secret["data"] = values.into();
             }
         }
-        Ok(Self { objects, secrets, history })
+        Ok(Self { objects, secrets, history, pending })
     }
 
     pub(super) fn has_working_release(&self) -> bool {
@@ -64,6 +83,9 @@ impl Base {
 
     /// Names the changes that the run drops, or the failed release whose settings it keeps.
     pub(super) fn warning(&self) -> Option<String> {
+        if self.pending.is_some() {
+            return None;
+        }
         let history = self.history.as_ref()?;
         let current = history.current();
         let number = current.number;
@@ -87,7 +109,11 @@ impl Base {
         let deployment_key = (Kind::Deployment, settings.name.clone());
         let secret_key = (Kind::Secret, secrets::shared_name(&settings.name));
         let values = desired.get(&secret_key).map(secrets::values_of);
-        let old_values = self.objects.get(&secret_key).map(secrets::values_of).unwrap_or_default();
+        let mut old_values = self.objects.get(&secret_key).map(secrets::values_of).unwrap_or_default();
+        // The shared Secret gets only the changed keys, and still lacks those of the pending release.
+        if self.pending.is_some() {
+            old_values = self.secrets.current_values(self.last_working()).unwrap_or_default();
+        }
         let replicas_in = |objects: &Objects| objects.get(&deployment_key)?["spec"]["replicas"].as_u64();
         let replicas = replicas_in(&self.objects).zip(replicas_in(desired)).filter(|(before, after)| before != after);
         // The server's release for the URLs of a fork still has the source's image.

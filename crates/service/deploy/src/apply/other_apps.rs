@@ -34,9 +34,9 @@ pub(super) async fn check_domains(client: &Client, settings: &Settings) -> Resul
                 )));
             }
             return Err(Error::Conflict(format!(
-                "the app {other} of this cluster has {domain}; pass --name {other} to update that app, or deploy it with \
-                 --unset {domain} first"
-            )));
+                "the app {other} of this cluster has {domain}; update that app, or remove the domain there first"
+            ))
+            .with_cli_hint(format!(", with --name {other} --unset {domain}")));
         }
     }
     Ok(())

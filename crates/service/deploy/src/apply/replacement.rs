@@ -1,10 +1,10 @@
-//! Refuses a run whose name is only inferred, if that name would select the wrong app.
+//! Refuses a run that would replace an app or a secret by accident, as when its name is only inferred.
 //!
 //! The images `shop/web` and `blog/web` both suggest the name `web`. The second would replace the first, and get its volumes
 //! and its secrets.
 
 use super::Update;
-use crate::objects::{Kind, annotation, find_container, is_managed, managed_selector};
+use crate::objects::{Kind, annotation, find_container, has_url, is_managed, managed_selector};
 use crate::origin::CHECKOUT_PREFIX;
 use crate::{Error, Settings, elements, list_path, text};
 use controller_runtime::Client;
@@ -95,11 +95,12 @@ pub(crate) async fn check(client: &Client, update: &Update<'_>, is_preview: bool
     {
         let state = if is_new { "deleted app" } else { "app" };
         return Err(Error::Conflict(format!(
-            "the {state} {name} has its image from {:.256}, not from {}. If this is a different app, pass --name with a \
-             new name. To give this image the volumes and secrets of {name}, pass --name {name}",
+            "the {state} {name} has its image from {:.256}, not from {}. If this is a different app, give it another \
+             name. To give this image the volumes and secrets of {name}, state that name",
             earlier.name(),
             lineage.name()
-        )));
+        ))
+        .with_cli_hint(name_hint(name)));
     }
     // Without a lineage, nothing shows that these secrets are meant for this image.
     let secret = update.before(Kind::Secret);
@@ -107,25 +108,64 @@ pub(crate) async fn check(client: &Client, update: &Update<'_>, is_preview: bool
     let has_unclaimed_secrets = is_new && update.remains.lineage.is_none() && is_managed(secret) && has_variables;
     if has_unclaimed_secrets && settings.is_name_inferred && !is_preview && settings.service.is_none() {
         return Err(Error::Conflict(format!(
-            "an earlier app {name} has left its secrets. If this is a different app, pass --name with a new name. To give \
-             this image those secrets, pass --name {name}"
-        )));
+            "an earlier app {name} has left its secrets. If this is a different app, give it another name. To give \
+             this image those secrets, state the name {name}"
+        ))
+        .with_cli_hint(name_hint(name)));
+    }
+    let removes_url = has_url(&update.before(Kind::Deployment)["spec"]["template"]) && !has_url(update.template());
+    // After a conflict, the app may be the one that this run has created.
+    let existed = !is_new && !update.is_submitted();
+    if existed && settings.is_name_inferred && settings.service.is_none() && (settings.is_from_form || removes_url) {
+        return Err(Error::Conflict(format!(
+            "the app {name} exists. For a second app from this image, give it another name. To change {name}, state that name"
+        ))
+        .with_cli_hint(name_hint(name)));
+    }
+    if existed && settings.is_from_form {
+        check_secrets(update)?;
     }
     if !is_preview || !is_new || settings.service.is_some() {
         return Ok(None);
     }
     let list: Value = client.get_json(&list_path("/apis/apps/v1", "deployments", &managed_selector())).await?;
     let apps = elements(&list["items"]).iter().map(|deployment| text(&deployment["metadata"]["name"]));
-    let flags: Vec<String> = apps.take(MAX_NAMED_APPS).map(|app| format!("--name {app}")).collect();
-    if flags.is_empty() {
+    let apps: Vec<&str> = apps.take(MAX_NAMED_APPS).collect();
+    if apps.is_empty() {
         return Ok(None);
     }
     let problem = format!("the source of this preview has no app {name}");
-    let advice = format!("to update one of its apps, pass {}", flags.join(" or "));
+    let advice = format!("to update one of its apps, state the name {}", apps.join(" or "));
     if settings.is_name_inferred {
-        return Err(Error::Conflict(format!("{problem}; {advice}. To add an empty app, pass --name {name}")));
+        let error = Error::Conflict(format!("{problem}; {advice}. To add an empty app, state the name {name}"));
+        return Err(error.with_cli_hint(name_hint(name)));
     }
     Ok(Some(format!("{problem}, so it starts without that cluster's volumes and secrets; {advice}")))
+}
+
+fn name_hint(name: &str) -> String {
+    format!(": pass --name {name}")
+}
+
+/// A form does not show the value of a secret, so its user can replace one without noticing.
+fn check_secrets(update: &Update<'_>) -> Result<(), Error> {
+    let settings = update.settings;
+    let container = find_container(&update.before(Kind::Deployment)["spec"]["template"]["spec"]["containers"]);
+    let secrets = elements(&container["env"]).iter().filter(|variable| variable["valueFrom"].is_object());
+    for name in secrets.map(|variable| text(&variable["name"])) {
+        if settings.env.contains_key(name) && !settings.exposed_secrets.contains(name) {
+            return Err(Error::Conflict(format!(
+                "{name} is a secret, and all members could read a variable in its place; store the new value as a secret \
+                 too, or agree on the app's page that it becomes visible"
+            )));
+        }
+        if settings.secrets.get(name).is_some_and(String::is_empty) {
+            return Err(Error::Invalid(format!(
+                "the secret {name} would be emptied; enter its new value, or remove it"
+            )));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -45,7 +45,10 @@ impl<'a> Update<'a> {
             if completed.volumes != settings.volumes {
                 current = read(client, &completed).await?;
             }
-            base = Base::read(client, &settings.name, &current).await?;
+            base = Base::read(client, settings, &current).await?;
+            if let Some([_, replicas]) = base.pending.as_ref().and_then(|trial| trial.replicas) {
+                completed.replicas = completed.replicas.or(u32::try_from(replicas).ok());
+            }
             other_apps::check_domains(client, settings).await?;
         }
         let mut desired = objects::build(&completed, cluster, &base.objects, now)?;
@@ -121,11 +124,16 @@ impl<'a> Update<'a> {
         self.desired.insert((Kind::Deployment, self.settings.name.clone()), self.before(Kind::Deployment).clone());
     }
 
-    /// Returns `None` if an earlier attempt has submitted the release, before a later write has conflicted.
-    pub(crate) fn draft(&self) -> Option<Draft> {
+    /// Whether an earlier attempt has submitted the release, before a later write has conflicted.
+    pub(super) fn is_submitted(&self) -> bool {
         let submitted_at = self.now.to_string();
         let mut records = self.history().into_iter().flat_map(|history| &history.records);
-        if records.any(|record| record.deployed_at() == submitted_at) {
+        records.any(|record| record.deployed_at() == submitted_at)
+    }
+
+    /// Returns `None` if the release is submitted already.
+    pub(crate) fn draft(&self) -> Option<Draft> {
+        if self.is_submitted() {
             return None;
         }
         Some(self.base.draft(self.cluster, self.settings, &self.desired))
@@ -140,10 +148,25 @@ impl<'a> Update<'a> {
         key.0 == Kind::PersistentVolumeClaim && !self.current.contains_key(key)
     }
 
+    /// Returns the present and the desired form of each claim whose volume the run expands.
+    pub(super) fn expansions(&self) -> impl Iterator<Item = (&Value, &Value)> {
+        let claims = self.desired.iter().filter(|(key, _)| key.0 == Kind::PersistentVolumeClaim);
+        let pairs = claims.filter_map(|(key, desired)| Some((self.current.get(key)?, desired)));
+        pairs.filter(|(current, desired)| claims::is_expansion(current, desired))
+    }
+
+    pub(crate) async fn expand_claims(&self, client: &Client) -> Result<(), Error> {
+        for (current, desired) in self.expansions().collect::<Vec<_>>() {
+            claims::expand(client, current, desired).await?;
+        }
+        Ok(())
+    }
+
     /// Writes the objects. Without a draft, the Deployment stays as it is.
     pub(crate) async fn write(&self, client: &Client, mut draft: Option<Draft>) -> Result<(), Error> {
         let Self { base, current, .. } = self;
         claims::create(client, &self.new_claims().map(|(_, claim)| claim).collect::<Vec<_>>()).await?;
+        self.expand_claims(client).await?;
         for (key, object) in self.desired.iter().filter(|(key, _)| !self.is_new_claim(key)) {
             let (kind, name) = key;
             let api = client.dynamic(kind.api_kind());
@@ -159,6 +182,7 @@ impl<'a> Update<'a> {
                         draft.submit(client, &base.secrets, self.now).await?;
                     }
                 }
+                (Kind::PersistentVolumeClaim, Some(existing)) if claims::is_expansion(existing, object) => {}
                 (_, Some(existing)) if existing == object => {}
                 (_, Some(_)) => drop(api.update(NAMESPACE, name, object).await?),
                 (_, None) => drop(api.create(NAMESPACE, object).await?),

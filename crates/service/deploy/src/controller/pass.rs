@@ -231,7 +231,7 @@ impl Pass<'_> {
         let record = history.current();
         let trial = history.trial().unwrap_or_default();
         let remove_unused = async {
-            if trial.origin == Origin::Deploy && !has_url(&record.template) {
+            if matches!(trial.origin, Origin::Deploy | Origin::Rollback) && !has_url(&record.template) {
                 routes::remove_url(client, self.name, &record.template).await?;
             }
             crate::project::remove_services(client, &trial.project.unwrap_or_default().removed).await

@@ -1,7 +1,7 @@
 //! Changes an app's Service and Ingress where a run must not, because the earlier release still needs them.
 
 use crate::objects::{self, Kind, annotation, is_managed};
-use crate::{NAMESPACE, ignore_not_found};
+use crate::{NAMESPACE, ignore_not_found, removed_url};
 use controller_runtime::{Client, ClientError, DeleteOptions};
 use node_api::apps::ALIASES_ANNOTATION;
 use serde_json::Value;
@@ -15,8 +15,12 @@ pub(super) async fn set_aliases(client: &Client, app: &str, template: &Value) ->
 /// Deletes the Ingress of an app whose release without a URL has worked.
 pub(super) async fn remove_url(client: &Client, app: &str, template: &Value) -> Result<(), ClientError> {
     let ingresses = client.dynamic(Kind::Ingress.api_kind());
-    if ingresses.get(NAMESPACE, app).await?.as_ref().is_some_and(is_managed) {
-        edit_service(client, app, |service| objects::remove_ingress_port(service, template)).await?;
+    if let Some(ingress) = ingresses.get(NAMESPACE, app).await?.filter(is_managed) {
+        let edit = |service: &mut Value| {
+            objects::remove_ingress_port(service, template);
+            removed_url::record(service, &ingress);
+        };
+        edit_service(client, app, edit).await?;
         ignore_not_found(ingresses.delete(NAMESPACE, app, &DeleteOptions::default()).await)?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Keeps the end of an app's log while its cluster sleeps, in the ConfigMap `NAME-last-log`.
+//! Keeps the end of an app's log from before its cluster's sleep, in the ConfigMap `NAME-last-log`.
 
 use super::{LogLine, LogQuery};
 use crate::objects::{app_labels, is_managed, owner_reference};
@@ -12,7 +12,9 @@ const MAX_BYTES: usize = 16 << 10;
 /// Saves the last lines of the app `name`. A ConfigMap of another origin stays as it is.
 pub(crate) async fn save(client: &Client, name: &str) -> Result<(), Error> {
     let deployment = super::read_deployment(client, name).await?;
-    let lines = LogQuery::default().read_pods(client, &deployment).await?.lines;
+    let query = LogQuery::default();
+    let present = query.read_pods(client, &deployment).await?;
+    let lines = query.add_saved(client, name, present).await?.lines;
     let mut bytes = 0;
     let fits = |line: &&LogLine| {
         bytes += json!(line).to_string().len();

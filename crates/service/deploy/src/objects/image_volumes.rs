@@ -64,10 +64,11 @@ fn check_count(existing: usize, missing: &[String]) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::Invalid(format!(
-        "the image keeps data in {:.512}, but an app gets at most {MAX_VOLUMES} volumes; pass --volume with a directory \
-         above them, or --unset with each one that need not last",
+        "the image keeps data in {:.512}, but an app gets at most {MAX_VOLUMES} volumes; add a volume at a directory \
+         above them, or remove each one that need not last",
         missing.join(", ")
-    )))
+    ))
+    .with_cli_hint(", with --volume or --unset"))
 }
 
 /// Returns the report of a Pod that waits for volumes, if `template` still lacks one of them.
@@ -97,7 +98,8 @@ pub(crate) fn check_moved_volumes(app: &str, working: &Value, template: &Value, 
             return Err(Error::Conflict(format!(
                 "{app} would get an empty volume at {path:.256}, without the data that it has at {old_path:.256} in the \
                  claim {claim}, for which the image has no VOLUME. To keep using that data, configure the program for its \
-                 path, and pass --unset {path:.256}. To add the empty volume, pass --volume {path:.256}"
+                 path, and remove the new one (CLI: pass --unset {path:.256}). To add the empty volume, name it \
+                 (CLI: pass --volume {path:.256})"
             )));
         }
     }

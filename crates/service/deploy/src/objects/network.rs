@@ -147,14 +147,20 @@ pub(super) fn edit_service(service: &mut Value, settings: &Settings, template: &
     if is_new || !has_url(template) {
         service["metadata"]["annotations"][ALL_PORTS_ANNOTATION] = "true".into();
     }
+    if has_url(template) {
+        add_ingress_port(service, is_in_project);
+    }
+    if is_in_project || !has_url(template) {
+        edit_list(&mut service["spec"], "ports", |ports| list_main_port(ports, template));
+    }
+}
+
+pub(super) fn add_ingress_port(service: &mut Value, is_in_project: bool) {
     edit_list(&mut service["spec"], "ports", |ports| {
-        if has_url(template) && ports.iter().all(|port| port["name"] == INTERNAL_PORT_NAME) {
+        if ports.iter().all(|port| port["name"] == INTERNAL_PORT_NAME) {
             let number = if is_in_project { PROJECT_INGRESS_PORT } else { APP_INGRESS_PORT };
             ports.retain(|port| port["port"] != number);
             ports.push(json!({"name": PORT_NAME, "port": number, "targetPort": PORT_NAME}));
-        }
-        if is_in_project || !has_url(template) {
-            list_main_port(ports, template);
         }
     });
 }

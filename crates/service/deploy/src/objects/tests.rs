@@ -110,7 +110,7 @@ fn the_port_variable_follows_the_port_unless_it_was_changed() {
     assert_eq!(port_variable(&run(json!({"port": 81}), &first_run()).unwrap()), "81");
     let changed = run(json!({"env": {"PORT": "7"}}), &first_run()).unwrap();
     assert_eq!(port_variable(&run(json!({"port": 81}), &changed).unwrap()), "7");
-    assert!(matches!(run(json!({}), &Objects::new()), Err(Error::Invalid(message)) if message.contains("the port")));
+    assert!(run(json!({}), &Objects::new()).unwrap_err().to_string().contains("needs the port"));
 }
 
 #[test]

@@ -20,7 +20,7 @@ pub(crate) const JOINING_CPU_MILLIS: u32 = 1;
 const SHARED_CLAIM_PREFIX: &str = "project";
 const NAME_HASH_BYTES: usize = 3;
 /// Marks a claim that had grown beyond the size that a run has then stated, so that later runs may repeat that size.
-const OUTGROWN_ANNOTATION: &str = "socialweb.computer/outgrown";
+pub(crate) const OUTGROWN_ANNOTATION: &str = "socialweb.computer/outgrown";
 
 /// The name of a claim has a hash of the app and the path, so a claim with that name was restored for this app.
 pub(super) fn adopt_claim(name: &str, claim: &Value, settings: &Settings) -> Result<Value, Error> {
@@ -160,7 +160,8 @@ pub(crate) fn volume_warnings(settings: &Settings, desired: &Objects) -> Vec<Str
     for volume in &settings.volumes {
         if let Some(claim) = replacement_claim(settings, volume, desired) {
             let path = volume.mount_path();
-            warnings.push(format!("{path} keeps the claim {claim}, which `deploy` did not create and does not resize"));
+            warnings
+                .push(format!("{path} keeps the claim {claim}, which was not created for the app and is not resized"));
         }
     }
     warnings

@@ -152,6 +152,7 @@ pub fn front_service(services: &[Service]) -> Option<usize> {
 pub(super) fn in_service(name: &str, error: Error) -> Error {
     match error {
         Error::Invalid(message) => Error::Invalid(format!("service {name}: {message}")),
+        Error::WithCliHint { error, cli_hint } => in_service(name, *error).with_cli_hint(cli_hint),
         error => error,
     }
 }

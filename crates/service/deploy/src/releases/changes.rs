@@ -1,6 +1,6 @@
 //! Names the differences between two releases. No name contains the value of a variable.
 
-use crate::objects::{ARGUMENT_KEY_PREFIX, annotation, find_container, persistent_mounts};
+use crate::objects::{ARGUMENT_KEY_PREFIX, annotation, find_container, has_url, persistent_mounts};
 use crate::{elements, text};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ const ANNOTATIONS: [(&str, &str); 3] = [
 ];
 
 /// Compares two Pod templates. The name of the Secret that a variable reads differs between releases, and is ignored.
-pub(super) fn between(before: &Value, after: &Value) -> Vec<String> {
+pub(crate) fn between(before: &Value, after: &Value) -> Vec<String> {
     let old = find_container(&before["spec"]["containers"]);
     let new = find_container(&after["spec"]["containers"]);
     let changed_fields = FIELDS.iter().filter(|(field, _)| old[field] != new[field]);
@@ -32,11 +32,14 @@ pub(super) fn between(before: &Value, after: &Value) -> Vec<String> {
     changes.extend(differences(&volumes(before), &volumes(after)));
     let changed_annotations = ANNOTATIONS.iter().filter(|(key, _)| annotation(before, key) != annotation(after, key));
     changes.extend(changed_annotations.map(|(_, name)| (*name).to_owned()));
+    if has_url(before) != has_url(after) {
+        changes.push("URL".to_owned());
+    }
     changes
 }
 
 /// Names a key of an app's Secret. That of a file has the form `.KIND-NAME-HASH`.
-pub(super) fn describe_key(key: &str) -> String {
+pub(crate) fn describe_key(key: &str) -> String {
     if key.starts_with(ARGUMENT_KEY_PREFIX) {
         return crate::objects::arguments::describe_key(key).to_owned();
     }
@@ -45,7 +48,7 @@ pub(super) fn describe_key(key: &str) -> String {
 }
 
 /// Removes repeated names, and applies the limits.
-pub(super) fn shorten(mut changes: Vec<String>) -> Vec<String> {
+pub(crate) fn shorten(mut changes: Vec<String>) -> Vec<String> {
     let mut seen = BTreeSet::new();
     changes.retain(|change| seen.insert(change.clone()));
     if changes.len() > MAX_CHANGES {

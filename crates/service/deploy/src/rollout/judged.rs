@@ -10,8 +10,12 @@ use crate::releases::{History, Origin, Record};
 use crate::{Outcome, command, text};
 
 pub(super) fn report(history: &History, snapshot: &Snapshot<'_>) -> Rollout {
-    let live = snapshot.assess();
+    let mut live = snapshot.assess();
     let current = history.current();
+    if is_sleeping(current, snapshot) {
+        let message = format!("release {} has worked, and the cluster is asleep", current.number);
+        live = Rollout { phase: Phase::Ready, step: Step::Done, message, pod: None, previous_release: None, ..live };
+    }
     let is_judged = history.has_stored_record() || history.trial().is_some();
     if !is_judged || snapshot.is_held() {
         return live;
@@ -44,6 +48,12 @@ pub(super) fn report(history: &History, snapshot: &Snapshot<'_>) -> Rollout {
     }
 }
 
+/// Whether a release that has worked lacks its Pods only because the cluster is asleep.
+fn is_sleeping(release: &Record, snapshot: &Snapshot<'_>) -> bool {
+    let lacks_pods = !snapshot.is_complete() && !snapshot.is_held();
+    release.outcome == Outcome::Worked && snapshot.cluster.is_asleep() && lacks_pods
+}
+
 fn waiting(live: Rollout, message: String) -> Rollout {
     let step = live.step.min(Step::Port);
     Rollout { phase: Phase::Progressing, step, message, pod: None, lacks_certificate: false, ..live }
@@ -74,7 +84,7 @@ fn failed(release: &Record, live: Rollout) -> Rollout {
 /// Reports a failed release in whose place the Deployment runs another one.
 fn returned(release: &Record, history: &History, live: Rollout, snapshot: &Snapshot<'_>) -> Rollout {
     let current = history.current();
-    let is_serving = current.outcome == Outcome::Worked && snapshot.is_complete();
+    let is_serving = (current.outcome == Outcome::Worked && snapshot.is_complete()) || is_sleeping(current, snapshot);
     // The controller judges a return that is a release of its own. A slow port is no failure.
     let has_failed = match current.outcome {
         Outcome::Worked => live.phase == Phase::Failed && live.step != Step::Port,

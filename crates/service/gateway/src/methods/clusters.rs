@@ -119,11 +119,23 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
         name: ClusterName,
         spec: Map<String, Value>,
     }
-    let Update { name, spec } = input.parse()?;
+    let Update { name, mut spec } = input.parse()?;
+    split_exempt_paths(&mut spec);
     check_spec(&caller.gateway, &caller.account.did, &spec)?;
     check_not_draining(&caller.cluster(&name).await?)?;
     let cluster = patch_spec(&caller, &name, spec.into()).await?;
     Ok(json!({"phase": Phase::of(&cluster), "cluster": public_object(&caller, cluster)}))
+}
+
+/// An item may be the text of a form's field, with several paths.
+fn split_exempt_paths(spec: &mut Map<String, Value>) {
+    let items = spec.get_mut("sleep").and_then(|sleep| sleep.get_mut("exemptPaths")?.as_array_mut());
+    if let Some(items) = items
+        && items.iter().all(Value::is_string)
+    {
+        let text = items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" ");
+        *items = deploy::syntax::paths(&text).into_iter().map(Value::String).collect();
+    }
 }
 
 /// Checks that an account may choose these settings.

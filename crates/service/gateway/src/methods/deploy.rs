@@ -9,10 +9,10 @@ use crate::cluster::{ClusterName, check_ready};
 use crate::permissions::Action;
 use crate::registry::{defaults, pinning};
 use crate::transfers::{CopyOptions, transfers};
-use crate::{Error, ErrorKind, Result};
+use crate::{CliHint as _, Error, ErrorKind, Result};
 use api::Cluster;
 use controller_runtime::Client;
-use deploy::{ClusterSettings, Deployed, Phase, Rollout, Settings};
+use deploy::{ClusterSettings, Deployed, Form, Phase, Rollout, Settings};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -24,10 +24,16 @@ pub(crate) async fn deploy_image(Call { caller, input }: Call) -> Result<Value> 
         cluster: Option<ClusterName>,
         #[serde(default)]
         dry_run: bool,
+        form: Option<Form>,
     }
-    let Request { cluster, dry_run } = input.parse()?;
+    let Request { cluster, dry_run, form } = input.parse()?;
     let cluster_settings: ClusterSettings = input.parse()?;
     let mut settings: Settings = input.parse()?;
+    let mut reservation = caller.budget.reservation();
+    if let Some(form) = form {
+        reservation.add_bytes(form.max_bytes()).await?;
+        settings = caller.budget.compute(move || form.apply(settings)).await?;
+    }
     if settings.name.is_empty() {
         settings.name = deploy::default_name(&settings.image).unwrap_or_default();
         settings.is_name_inferred = true;
@@ -270,8 +276,12 @@ impl From<deploy::Error> for Error {
     fn from(error: deploy::Error) -> Self {
         match error {
             deploy::Error::Client(error) => error.into(),
+            deploy::Error::WithCliHint { error, cli_hint } => Self::from(*error).with_cli_hint(cli_hint),
             deploy::Error::Conflict(_) => ErrorKind::Conflict.with(error),
-            deploy::Error::NotFound(_) | deploy::Error::NoApp(_) => ErrorKind::NotFound.with(error),
+            deploy::Error::NotFound(_) => ErrorKind::NotFound.with(error),
+            deploy::Error::NoApp(_) => {
+                ErrorKind::NotFound.with(error).with_cli_hint("; `app list` shows all apps and their clusters")
+            }
             _ => Self::invalid(error),
         }
     }

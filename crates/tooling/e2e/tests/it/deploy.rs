@@ -57,7 +57,7 @@ fn a_dry_run_and_invalid_settings_change_nothing() -> Result<()> {
 
     kubectl.run_ok(&["create", "service", "clusterip", "busybox", "--tcp=80"])?;
     let error = error_of(deploy(&format!("{IMAGE} --port 80 --cluster other")))?;
-    assert!(error.contains("`deploy` did not create it"), "{error}");
+    assert!(error.contains("belongs to no app"), "{error}");
     assert!(kubectl.list(&["deployments"])?.is_empty());
     env.teardown()
 }

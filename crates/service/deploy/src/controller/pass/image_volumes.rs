@@ -45,10 +45,12 @@ impl Pass<'_> {
             Ok(()) => return Ok(None),
             Err(Error::Client(error)) if !is_refusal(&error) => return Err(error.into()),
             Err(Error::VolumeRefused { cause, .. }) => cause,
+            Err(Error::WithCliHint { error, .. }) => error.to_string(),
             Err(error) => error.to_string(),
         };
         Ok(Some(format!(
-            "cannot create the volumes of the image at {:.256}: {cause:.512}. To run without one, pass --unset PATH",
+            "cannot create the volumes of the image at {:.256}: {cause:.512}. To run without one, remove its path \
+             (CLI: pass --unset PATH)",
             report.missing.join(", ")
         )))
     }
