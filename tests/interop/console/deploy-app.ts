@@ -26,8 +26,7 @@ const TOKEN = "correct horse";
 const SERVER = 'mkdir /www; echo "$GREETING" > /www/index.html; trap exit TERM; httpd -f -p 8080 -h /www & wait';
 
 async function submitCommand(page: Page, script: string) {
-  await page.getByText("More settings").click();
-  await field(page, "Command").fill(`sh\n-c\n${script}`);
+  await field(page, "Command").fill(`sh -c '${script.replaceAll("'", "'\\''")}'`);
   await button(page, "Deploy").click();
 }
 
@@ -38,7 +37,7 @@ async function deploy(page: Page): Promise<URL> {
   await field(page, "Variables").fill("GREETING");
   await field(page, "Secret variables").fill(`TOKEN=${TOKEN}`);
   await button(page, "Deploy").click();
-  await waitForText(page.getByRole("alert"), "Line 1 of Variables must have the form NAME=value");
+  await waitForText(page.getByRole("alert"), "Check the variables: line 1: expected NAME=VALUE");
   await field(page, "Variables").fill("GREETING=hello");
   await button(page, "Show manifests").click();
   const manifests = await card(page, "Manifests").innerText();
@@ -46,6 +45,7 @@ async function deploy(page: Page): Promise<URL> {
   assert.match(manifests, /TOKEN: \(hidden\)/);
   await checkPage(page, "form");
 
+  await page.getByText("More settings").click();
   await submitCommand(page, SERVER);
   const url = new URL(await card(page, "Rollout").getByRole("link").innerText());
   assert.equal(await fetchPage(url), "hello\n");
@@ -152,7 +152,7 @@ async function rollBackBrokenEdit(page: Page, url: URL, deployment: string) {
 }
 
 /** A controller can write a status just before the editor saves, which then tries again. */
-const EXPECTED_ERRORS = [/status of 409.*updateObject/];
+const EXPECTED_ERRORS = [/status of 409.*updateObject/, /status of 400.*deployImage/];
 
 await runScenario(async (page) => {
   await signIn(page);

@@ -10,6 +10,7 @@ import {
   button,
   card,
   checkPage,
+  deployChange,
   field,
   heading,
   link,
@@ -65,7 +66,7 @@ async function deployWithoutUrl(page: Page) {
 
   await button(page, "Change MODE").click();
   assert.equal(await field(page, "Value").inputValue(), "live");
-  await submitDialog(page, "Deploy");
+  await deployChange(page);
   await waitForText(page, "mailer is unchanged");
 }
 

@@ -29,7 +29,7 @@ await runScenario(async (page) => {
   await openTab(page, "Settings");
   await field(page, "Sleep after (seconds)").fill("15");
   await page.getByRole("combobox", { name: "Mode" }).selectOption("suspend");
-  await field(page, "Exempt paths").fill("/healthz\n /robots.txt\n");
+  await field(page, "Exempt paths").fill("/healthz, /robots.txt\n");
   await field(page, "Exempt user agents").fill("Uptime, Inc");
   await field(page, "Discard emptyDir volumes").check();
   await button(page, "Save changes").click();

@@ -45,6 +45,13 @@ export async function submitDialog(page: Page, label: string): Promise<void> {
   await page.locator("dialog").waitFor({ state: "detached" });
 }
 
+/** Submits a dialog of an app's page, and deploys the change that it has added. */
+export async function deployChange(page: Page): Promise<void> {
+  await submitDialog(page, "Add to changes");
+  await button(page, /^Deploy \d+ changes?$/).click();
+  await card(page, "Changes to deploy").waitFor({ state: "detached" });
+}
+
 /** Connects to loopback, because the system may not resolve the subdomains of `localhost`. */
 export function fetchPage({ host, port, pathname }: URL, headers: Record<string, string> = {}): Promise<string> {
   return new Promise((resolve) => {

@@ -11,6 +11,7 @@ import {
   button,
   card,
   checkPage,
+  deployChange,
   fetchPage,
   field,
   heading,
@@ -74,7 +75,7 @@ async function operateApp(page: Page) {
   assert.equal(await field(page, "Value").inputValue(), "hello");
   await field(page, "Value").fill(MARKUP);
   await checkPage(page, "variable");
-  await submitDialog(page, "Deploy");
+  await deployChange(page);
   await expectRelease(page, url, 2, 1, MARKUP);
   await row(page, /^2\D/, "variable GREETING", `by ${input.handle}`).waitFor();
   await assertMarkupIsText(card(page, "Variables"));
@@ -85,7 +86,7 @@ async function operateApp(page: Page) {
   assert.match(image, /[/]shop:1$/);
   const secondImage = image.replace(/1$/, "2");
   await field(page, "Image").fill(secondImage);
-  await submitDialog(page, "Deploy");
+  await deployChange(page);
   await expectRelease(page, url, 3, 2, MARKUP);
   await page
     .getByRole("img", { name: /^Requests: [1-9]/ })

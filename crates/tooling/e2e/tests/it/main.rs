@@ -26,6 +26,7 @@ mod commands;
 mod config_file;
 mod confinement;
 mod console;
+mod console_apps;
 mod console_pages;
 mod copies;
 mod crashes;

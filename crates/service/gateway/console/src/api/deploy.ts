@@ -5,29 +5,27 @@ import type { JsonObject } from "../editor/merge";
 import { type AccessMode, GATEWAY } from "./gateway";
 import { getJson, postJson, withQuery } from "./http";
 
+/** The fields that the server parses, as they were typed. */
+export type FormText = Partial<
+  Record<"port" | "replicas" | "memory" | "cpu" | "timeout" | "command" | "env" | "secrets" | "volumes" | "domains" | "unset", string>
+>;
+
 /** An update keeps the settings that it omits. */
 export interface DeployInput {
   image?: string;
   cluster?: string;
   name?: string;
-  port?: number;
   hasUrl?: boolean;
   /** That of this app in a public cluster. */
   urlAccess?: AccessMode;
   /** That of the whole cluster. */
   access?: AccessMode;
-  replicas?: number;
-  memoryMiB?: number;
-  cpuMillis?: number;
   healthPath?: string;
   shortName?: string;
   env?: Record<string, string>;
   secrets?: Record<string, string>;
-  volumes?: { path: string; sizeMiB?: number }[];
-  domains?: string[];
-  command?: string[];
   unset?: string[];
-  timeoutSeconds?: number;
+  form?: FormText & { exposedSecrets?: string[] };
   dryRun?: boolean;
 }
 
@@ -41,6 +39,7 @@ export interface Rollout {
   phase: "Progressing" | "Ready" | "Failed";
   step: "Node" | "Image" | "Port" | "Route" | "Done";
   message: string;
+  asleep?: boolean;
   url?: string;
   pod?: string;
   log?: string;
@@ -97,8 +96,33 @@ export interface Release {
   /** Whether the outcome is `Worked` only because the rollout has finished. */
   assumed?: boolean;
   cause?: string;
+  /** The end of the log of its failed Pod. */
+  log?: string;
   /** Whether the Deployment runs this release. After a failure, that is not the newest one. */
   current?: boolean;
+}
+
+interface Container {
+  command: string[];
+  /** Set only if the image keeps its entrypoint. */
+  arguments: string[];
+  memory?: string;
+  memoryLimit?: string;
+  cpu?: string;
+  healthPath?: string;
+  healthCommand: string[];
+}
+
+export interface Rollback {
+  revision: number;
+  withSecrets: boolean;
+  ifDeployedAt?: string;
+  dryRun?: boolean;
+}
+
+export interface RollbackResult {
+  effects?: string[];
+  warnings?: string[];
 }
 
 export interface AppDetails extends App {
@@ -111,6 +135,10 @@ export interface AppDetails extends App {
   domains: string[];
   dependsOn?: string[];
   releaseCommand?: string[];
+  container: Container;
+  /** The claims that outlast the app, including those that it no longer mounts. */
+  ownVolumes: { claim: string; capacityBytes: number; isShared: boolean }[];
+  crash?: { restarts: number; pod: string; cause: string; exitedAt?: string; log?: string };
   /** Newest first. */
   releases: Release[];
 }
@@ -127,6 +155,7 @@ export interface Deployed {
   /** Whether the app already ran with these settings, and has no new release. */
   unchanged?: boolean;
   hasPrivateUrl?: boolean;
+  notes?: string[];
   warnings: string[];
 }
 
@@ -137,8 +166,7 @@ export const APP_NAMESPACE = "default";
 const DEFAULT_TIMEOUT_SECONDS = 600;
 
 export function deployImage(input: DeployInput) {
-  const timeoutSeconds = input.timeoutSeconds ?? DEFAULT_TIMEOUT_SECONDS;
-  return postJson<Deployed>(`${GATEWAY}.deployImage`, { ...input, timeoutSeconds });
+  return postJson<Deployed>(`${GATEWAY}.deployImage`, { form: {}, timeoutSeconds: DEFAULT_TIMEOUT_SECONDS, ...input });
 }
 
 export function getRollout(cluster: string, name: string, signal: AbortSignal) {
@@ -159,8 +187,8 @@ export const apps = {
   /** The counts and the log cover the whole cluster. */
   requests: ({ cluster }: AppId, signal: AbortSignal) =>
     getJson<Requests>(withQuery(`${GATEWAY}.getRequests`, { name: cluster, limit: 1000 }), signal),
-  rollBack: (app: AppId, selection: { revision: number; withSecrets: boolean }) =>
-    postJson<{ warnings?: string[] }>(`${GATEWAY}.rollbackApp`, {
+  rollBack: (app: AppId, selection: Rollback) =>
+    postJson<RollbackResult>(`${GATEWAY}.rollbackApp`, {
       ...app,
       ...selection,
       timeoutSeconds: DEFAULT_TIMEOUT_SECONDS,

@@ -1,9 +1,9 @@
 // The account's apps on the home page.
 
 import type { Account } from "../api/account";
-import { type App, apps } from "../api/deploy";
+import { type App, type AppDetails, apps } from "../api/deploy";
 import { type View, h } from "../core/dom";
-import { sentence } from "../core/format";
+import { plural, sentence } from "../core/format";
 import { Poller } from "../core/poller";
 import { appLink } from "../core/router";
 import type { Status } from "../kubernetes/status";
@@ -24,12 +24,13 @@ function statusOf({ failure, asleep, readyReplicas, replicas, pendingRelease, ru
   return { label, tone: pendingRelease === undefined ? "good" : "neutral" };
 }
 
-export function AppBadges({ app }: { app: App }) {
+export function AppBadges({ app }: { app: App & Pick<AppDetails, "crash"> }) {
   // No earlier release of a one-time service runs in place of one that has failed.
   const hasFailedRun = app.runsOnce && app.failedRelease !== undefined;
   return (
     <div class="row">
       {!hasFailedRun && <Badge {...statusOf(app)} />}
+      {app.crash && <Badge label={plural(app.crash.restarts, "restart")} tone="warning" />}
       {app.failedRelease !== undefined && <Badge label={`Release ${app.failedRelease} failed`} tone="warning" />}
       {app.pendingRelease !== undefined && <Badge label={`Release ${app.pendingRelease} pending`} tone="warning" />}
     </div>

@@ -1,19 +1,21 @@
 // The page of one app: its rollout, settings, releases, requests and log.
 
-import { type Account, findCluster } from "../api/account";
-import { APP_NAMESPACE, type AppDetails, type AppId, apps, deployImage } from "../api/deploy";
+import { type Account, clusterState, findCluster } from "../api/account";
+import { APP_NAMESPACE, type AppDetails, type AppId, apps } from "../api/deploy";
+import type { Cluster } from "../api/gateway";
 import { needsRole } from "../api/roles";
 import { Fragment, type View, h } from "../core/dom";
 import { sentence } from "../core/format";
 import { Poller } from "../core/poller";
 import { clusterLink, deployLink, objectLink, setTitle } from "../core/router";
 import { AccessBadge } from "../pages/access-choice";
-import { PreviewNote } from "../pages/cluster-actions";
-import { AppHeading, followRollout, reportRun } from "../pages/rollout";
-import { Button, ButtonLink, Checkbox, IconButton } from "../ui/controls";
-import { openDialog } from "../ui/dialog";
-import { Badge, Card, Notice, whenLoaded } from "../ui/display";
-import { toast } from "../ui/toast";
+import { PreviewNote, StartStopButton } from "../pages/cluster-actions";
+import { AppHeading, followRollout } from "../pages/rollout";
+import { Button, ButtonLink, IconButton } from "../ui/controls";
+import { Badge, Card, Empty, Notice, whenLoaded } from "../ui/display";
+import { Changes } from "./changes";
+import { ContainerCard, CrashCard } from "./container";
+import { openDeleteDialog } from "./delete";
 import { AppAddress, AppBadges } from "./list";
 import { StartupCard, createProjectCard } from "./project";
 import { createReleasesCard } from "./releases";
@@ -25,38 +27,14 @@ const ROLLOUT_INTERVAL_MS = 2000;
 export function createAppPage(lifetime: AbortSignal, account: Account, id: AppId): View {
   const details = new Poller(lifetime, (signal) => apps.get(id, signal));
   const logs = new Poller(lifetime, (signal) => apps.logs(id, signal));
-  const { rollout, summary } = followRollout(lifetime, id, ROLLOUT_INTERVAL_MS);
+  const { rollout, summary, notices } = followRollout(lifetime, id, ROLLOUT_INTERVAL_MS);
   // These cards poll the gateway, so they are created only for an app that shows them.
   let requestCards: ReturnType<typeof createRequestCards> | undefined;
   let projectCard: ReturnType<typeof createProjectCard> | undefined;
   const refresh = () => Promise.all([details.refresh(), rollout.refresh()]);
   const releasesCard = createReleasesCard(id, refresh);
 
-  const change: Editor["change"] = async (settings) => {
-    reportRun(await deployImage({ ...id, ...settings }));
-    await refresh();
-  };
-
-  function confirmDelete({ volumes }: AppDetails) {
-    const form = { deleteVolumes: false };
-    openDialog({
-      title: `Delete ${id.name} in ${id.cluster}?`,
-      description: "The app stops. Its secrets are deleted, unless it leaves volumes. Its cluster is kept.",
-      fields: () =>
-        Object.keys(volumes).length > 0 && (
-          <Checkbox state={form} name="deleteVolumes">
-            Also delete its volumes with their data
-          </Checkbox>
-        ),
-      submitLabel: "Delete app",
-      destructive: true,
-      submit: async () => {
-        await apps.delete(id, form.deleteVolumes);
-        location.hash = "#/";
-        toast(`Deleting ${id.name}.`);
-      },
-    });
-  }
+  const changes = new Changes(id, findCluster(account, id.cluster)?.metadata.uid ?? id.cluster, refresh);
 
   const header = (editor: Editor) => (
     <header class="row spread">
@@ -87,7 +65,7 @@ export function createAppPage(lifetime: AbortSignal, account: Account, id: AppId
         <IconButton
           icon="trash"
           label={`Delete ${id.name}`}
-          onclick={() => confirmDelete(editor.app)}
+          onclick={() => openDeleteDialog(editor.app, () => changes.discard())}
           {...needsRole("edit", id.cluster)}
         />
       </div>
@@ -95,9 +73,10 @@ export function createAppPage(lifetime: AbortSignal, account: Account, id: AppId
   );
 
   const logCard = () => (
-    <Card title="Log" description="The last 100 lines of each Pod.">
+    <Card title="Log" description="The last 100 lines of each Pod, after those from before a sleep.">
       {whenLoaded(logs, ({ lines, warnings }) => [
         warnings.map((warning) => <p class="table-note">{sentence(warning)}</p>),
+        lines.length === 0 && warnings.length === 0 && <p class="table-note">The app has written no lines.</p>,
         lines.length > 0 && (
           <div class="log app-log" role="log" aria-label="Log of all Pods" tabindex="0" afterRender={followEnd}>
             {lines.map(({ pod, text }) => `${pod.slice(pod.lastIndexOf("-") + 1)}  ${text}\n`).join("")}
@@ -108,17 +87,19 @@ export function createAppPage(lifetime: AbortSignal, account: Account, id: AppId
   );
 
   const content = (app: AppDetails) => {
-    const editor = { app, change };
+    const editor = { app, changes };
+    const volumes = findCluster(account, id.cluster)?.status?.volumes ?? [];
     if (!app.internal) requestCards ??= createRequestCards(lifetime, id);
     if (app.project) projectCard ??= createProjectCard(lifetime, id.cluster);
     return (
       <>
         {header(editor)}
         {app.asleep ? (
-          <Notice tone="neutral">The cluster sleeps.{!app.internal && " The next request wakes it."}</Notice>
+          [<Notice tone="neutral">The cluster sleeps.{!app.internal && " The next request wakes it."}</Notice>, notices()]
         ) : (
           whenLoaded(rollout, (state) => summary(state, app.runsOnce))
         )}
+        <CrashCard app={app} />
         <div key="columns" class="app-columns">
           <div class="stack">
             {!app.internal && requestCards?.(app)}
@@ -126,22 +107,38 @@ export function createAppPage(lifetime: AbortSignal, account: Account, id: AppId
           </div>
           <div class="stack">
             {app.project && projectCard?.(app)}
+            <ContainerCard app={app} />
             <StartupCard app={app} />
             <VariablesCard editor={editor} />
             {!app.internal && <DomainsCard editor={editor} />}
-            <VolumesCard editor={editor} />
+            <VolumesCard editor={editor} statuses={volumes.filter(({ namespace }) => namespace === APP_NAMESPACE)} />
           </div>
         </div>
         {logCard()}
+        {changes.render(Object.keys(app.volumes).length > 0)}
       </>
     );
   };
 
+  const stopped = (cluster: Cluster) => (
+    <>
+      <header class="row">
+        <AppHeading app={id} />
+        <Badge label="Stopped" tone="neutral" />
+      </header>
+      <Empty icon="pause" title="The cluster is stopped" action={<StartStopButton account={account} cluster={cluster} variant="primary" />}>
+        The app does not run until you start {id.cluster}. Its settings, releases and volumes are kept.
+      </Empty>
+    </>
+  );
+
   return () => {
     setTitle(id.name, id.cluster, "Apps");
+    const cluster = findCluster(account, id.cluster);
+    const isStopped = cluster && clusterState(cluster) === "Stopped";
     return (
       <div key="app" class="stack">
-        {whenLoaded(details, content)}
+        {isStopped ? stopped(cluster) : whenLoaded(details, content)}
       </div>
     );
   };

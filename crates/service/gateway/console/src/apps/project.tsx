@@ -6,6 +6,7 @@ import { Poller } from "../core/poller";
 import { appLink } from "../core/router";
 import { Card, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
+import { commandLine } from "./container";
 import { AppBadges } from "./list";
 
 const POLL_INTERVAL_MS = 10_000;
@@ -41,16 +42,10 @@ export function StartupCard({ app }: { app: AppDetails }) {
         {dependsOn && <p>Depends on {dependsOn.join(", ")}.</p>}
         {releaseCommand && (
           <p>
-            Release command: <code>{releaseCommand.map(quoteWord).join(" ")}</code>
+            Release command: <code>{commandLine(releaseCommand)}</code>
           </p>
         )}
       </div>
     </Card>
   );
-}
-
-/** Quotes a word as a shell needs it. */
-function quoteWord(word: string): string {
-  if (/^[\w./:=@,+-]+$/.test(word)) return word;
-  return `'${word.replaceAll("'", "'\\''")}'`;
 }

@@ -1,14 +1,15 @@
 // The card that lists an app's releases, and the dialog that returns to one.
 
-import { type AppDetails, type AppId, type Outcome, type Release, apps, withoutDigest } from "../api/deploy";
+import { type AppDetails, type AppId, type Outcome, type Release, type RollbackResult, apps, withoutDigest } from "../api/deploy";
 import { needsRole } from "../api/roles";
-import { Fragment, h } from "../core/dom";
+import { toError } from "../core/action";
+import { Fragment, h, redraw } from "../core/dom";
 import { formatDate, sentence } from "../core/format";
 import type { Status } from "../kubernetes/status";
-import { rememberWarnings } from "../pages/rollout";
+import { rememberRun } from "../pages/rollout";
 import { Button, Checkbox } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
-import { Badge, Card } from "../ui/display";
+import { Badge, Card, ErrorNotice, Notice, Skeleton } from "../ui/display";
 import { ShortTable } from "../ui/table";
 
 const SHORT_LIST_ROWS = 4;
@@ -20,36 +21,83 @@ const OUTCOME_TONES: Record<Outcome, Status["tone"]> = {
   Replaced: "neutral",
 };
 
+interface Plan {
+  result?: RollbackResult;
+  error?: Error;
+}
+
+function PlanView({ plan: { result, error } }: { plan: Plan }) {
+  if (!result) return error ? <ErrorNotice error={error} /> : <Skeleton />;
+  const { effects = ["no setting changes"], warnings = [] } = result;
+  return (
+    <>
+      <ul class="effects" aria-label="Effects">
+        {effects.map((effect) => (
+          <li>{sentence(effect)}</li>
+        ))}
+      </ul>
+      {warnings.map((warning) => (
+        <Notice tone="warning">{sentence(warning)}</Notice>
+      ))}
+    </>
+  );
+}
+
 export function createReleasesCard(id: AppId, refresh: () => Promise<unknown>) {
   const list = { isExpanded: false };
 
-  function confirmRollback({ revision, image }: Release) {
+  function confirmRollback({ revision, image }: Release, { releases, secrets }: AppDetails) {
     const form = { withSecrets: false };
+    const ifDeployedAt = releases.find(({ current }) => current)?.deployedAt;
+    const request = () => ({ revision, ifDeployedAt, ...form });
+    // The server's dry runs, with and without the secret values.
+    const plans = new Map<boolean, Plan>();
+
+    function loadPlan(): Plan {
+      const { withSecrets } = form;
+      const known = plans.get(withSecrets);
+      if (known) return known;
+      const plan: Plan = {};
+      plans.set(withSecrets, plan);
+      apps
+        .rollBack(id, { ...request(), dryRun: true })
+        .then((result) => (plan.result = result))
+        .catch((error: unknown) => (plan.error = toError(error)))
+        .finally(redraw);
+      return plan;
+    }
+
     openDialog({
       title: `Roll ${id.name} in ${id.cluster} back to release ${revision}?`,
-      description: `A new release runs ${withoutDigest(image)} with that release's variables. Volumes and domains stay as they are.`,
+      description: `A new release runs ${withoutDigest(image)} with the settings of release ${revision}.`,
       fields: () => (
-        <Checkbox state={form} name="withSecrets">
-          Also restore that release's secret values
-        </Checkbox>
+        <>
+          <PlanView plan={loadPlan()} />
+          {secrets.length > 0 && (
+            <Checkbox state={form} name="withSecrets">
+              Also restore that release's secret values
+            </Checkbox>
+          )}
+        </>
       ),
       submitLabel: "Roll back",
+      canSubmit: () => loadPlan().result !== undefined,
       submit: async () => {
-        const { warnings = [] } = await apps.rollBack(id, { revision, ...form });
-        rememberWarnings({ ...id, warnings });
+        const { warnings = [] } = await apps.rollBack(id, request());
+        rememberRun({ ...id, warnings });
         await refresh();
       },
     });
   }
 
-  function action(release: Release) {
+  function action(release: Release, app: AppDetails) {
     if (release.current) return <Badge label="Current" tone="neutral" />;
     if (release.outcome === "Failed" || release.outcome === "Pending") return undefined;
     return (
       <Button
         variant="quiet"
         aria-label={`Roll back to release ${release.revision}`}
-        onclick={() => confirmRollback(release)}
+        onclick={() => confirmRollback(release, app)}
         {...needsRole("edit", id.cluster)}
       >
         Roll back
@@ -57,13 +105,13 @@ export function createReleasesCard(id: AppId, refresh: () => Promise<unknown>) {
     );
   }
 
-  return ({ releases, runsOnce }: AppDetails) => (
+  return (app: AppDetails) => (
     <Card title="Releases">
       <ShortTable
         state={list}
-        limit={Math.max(SHORT_LIST_ROWS, releases.findIndex(({ current }) => current) + 1)}
+        limit={Math.max(SHORT_LIST_ROWS, app.releases.findIndex(({ current }) => current) + 1)}
         noun="releases"
-        rows={releases}
+        rows={app.releases}
         rowKey={({ revision }) => String(revision)}
         columns={{
           Release: ({ revision, outcome, assumed, cause }) => (
@@ -84,9 +132,18 @@ export function createReleasesCard(id: AppId, refresh: () => Promise<unknown>) {
           ),
           Deployed: ({ deployedAt, author }) => [formatDate(deployedAt), author && <p class="hint">by {author}</p>],
         }}
-        actions={runsOnce ? undefined : action}
+        actions={app.runsOnce ? undefined : (release) => action(release, app)}
         empty="No releases yet."
       />
+      {app.releases.map(
+        ({ revision, log }) =>
+          log && (
+            <details key={revision} class="release-log">
+              <summary>Log of release {revision}</summary>
+              <pre>{log}</pre>
+            </details>
+          ),
+      )}
     </Card>
   );
 }

@@ -26,8 +26,8 @@ export class UrlChecker {
 
   /** Returns `rollout` with the result of the check. `publish` receives the state during a request. */
   async apply(rollout: Rollout, signal: AbortSignal, publish: (rollout: Rollout) => void): Promise<Rollout> {
-    const { phase, url, deployedAt } = rollout;
-    if (phase !== "Ready" || !url) {
+    const { phase, url, deployedAt, asleep } = rollout;
+    if (phase !== "Ready" || !url || asleep) {
       this.reset();
       return rollout;
     }

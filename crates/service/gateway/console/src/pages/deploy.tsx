@@ -2,9 +2,11 @@
 
 import { isPrivate } from "../api/access";
 import { type Account, findCluster } from "../api/account";
-import { deployImage } from "../api/deploy";
+import { type AppDetails, type AppId, type DeployInput, apps, deployImage } from "../api/deploy";
+import type { AccessMode } from "../api/gateway";
 import { canRun, registry } from "../api/registry";
 import { needsRoleInAnyCluster } from "../api/roles";
+import { commandLine } from "../apps/container";
 import { Action } from "../core/action";
 import { type View, h } from "../core/dom";
 import { explainLoadFailure } from "../core/lazy";
@@ -12,22 +14,84 @@ import { Poller } from "../core/poller";
 import { currentRoute, rolloutLink, setTitle } from "../core/router";
 import { type JsonObject, isJsonObject } from "../editor/merge";
 import { Button, Field, Form, Suggestions, TextArea, bind } from "../ui/controls";
-import { Card, ErrorNotice, Notice } from "../ui/display";
+import { Card, ErrorNotice, Notice, whenLoaded } from "../ui/display";
 import { Snippet } from "../ui/export";
 import { AccessField } from "./access-choice";
-import { type DeployForm, EMPTY_FORM, toDeployInput } from "./deploy-input";
 import { reportRun } from "./rollout";
 
 const IMAGES_INTERVAL_MS = 30_000;
+const DETAILS_INTERVAL_MS = 60_000;
+const ONE_ROW_CHARS = 30;
 const MAX_SUGGESTED_IMAGES = 100;
+
+const EMPTY_FORM = {
+  image: "",
+  name: "",
+  cluster: "",
+  hasUrl: "",
+  urlAccess: "",
+  access: "",
+  healthPath: "",
+  shortName: "",
+  port: "",
+  replicas: "",
+  memory: "",
+  cpu: "",
+  timeout: "",
+  command: "",
+  env: "",
+  secrets: "",
+  volumes: "",
+  domains: "",
+  unset: "",
+};
+
+type DeployForm = typeof EMPTY_FORM;
+
+function presentSettings(app: AppDetails): Partial<DeployForm> {
+  const { container } = app;
+  return {
+    name: app.name,
+    cluster: app.cluster,
+    hasUrl: String(!app.internal),
+    healthPath: container.healthPath ?? "",
+    shortName: app.shortName ?? "",
+    port: String(app.port ?? ""),
+    replicas: String(app.replicas),
+    memory: container.memoryLimit ?? "",
+    cpu: container.cpu ?? "",
+    command: commandLine(container.command),
+  };
+}
+
+/** Has only the fields that differ from `present`, so that it undoes no release that is newer than the form. */
+function toInput(form: DeployForm, present: DeployForm): DeployInput {
+  const edited: Partial<DeployForm> = { ...form };
+  for (const key of Object.keys(form) as (keyof DeployForm)[]) {
+    if (form[key] === present[key]) edited[key] = undefined;
+  }
+  const { image, name, cluster, hasUrl, urlAccess, access, healthPath, shortName, ...text } = edited;
+  return {
+    image: image?.trim(),
+    name: (name ?? present.name).trim(),
+    cluster: (cluster ?? present.cluster).trim() || undefined,
+    hasUrl: hasUrl ? hasUrl === "true" : undefined,
+    urlAccess: urlAccess as AccessMode | undefined,
+    access: access as AccessMode | undefined,
+    healthPath: healthPath?.trim(),
+    shortName: shortName?.trim(),
+    form: text,
+  };
+}
 
 /** The route's query fills in the cluster, and the name of an app to update or the image of a new one. */
 export function createDeployPage(lifetime: AbortSignal, account: Account): View {
   const { query } = currentRoute();
-  const name = query.get("name") ?? "";
-  // An image in the link of an update would undo any release that is newer than the link.
-  const image = name ? "" : (query.get("image") ?? "");
-  const form = createDeployForm(lifetime, account, { image, name, cluster: query.get("cluster") ?? "" });
+  const name = query.get("name");
+  const cluster = query.get("cluster") ?? "";
+  const form = name
+    ? createUpdateForm(lifetime, account, { name, cluster: cluster || name })
+    : createDeployForm(lifetime, account, EMPTY_FORM, { image: query.get("image") ?? "", cluster });
   return () => {
     setTitle("Deploy");
     return (
@@ -39,15 +103,31 @@ export function createDeployPage(lifetime: AbortSignal, account: Account): View 
   };
 }
 
-export function createDeployForm(lifetime: AbortSignal, account: Account, initial: Partial<DeployForm> = {}): View {
-  const form = { ...EMPTY_FORM, ...initial };
-  const isUpdate = Boolean(initial.name);
+function createUpdateForm(lifetime: AbortSignal, account: Account, id: AppId): View {
+  const details = new Poller(lifetime, (signal) => apps.get(id, signal), DETAILS_INTERVAL_MS);
+  let form: View | undefined;
+  return () =>
+    whenLoaded(details, (app) => {
+      form ??= createDeployForm(lifetime, account, { ...EMPTY_FORM, ...presentSettings(app) });
+      return form();
+    });
+}
+
+/** `present` has the settings of the app to update, and `suggested` further text with which the form starts. */
+export function createDeployForm(
+  lifetime: AbortSignal,
+  account: Account,
+  present = EMPTY_FORM,
+  suggested: Partial<DeployForm> = {},
+): View {
+  const form = { ...present, ...suggested };
+  const isUpdate = present.name !== "";
   const images = new Poller(lifetime, registry.listImages, IMAGES_INTERVAL_MS);
   const action = new Action();
   let preview: { input: string; manifests: string } | undefined;
 
   async function deploy() {
-    const deployed = await deployImage(toDeployInput(form));
+    const deployed = await deployImage(toInput(form, present));
     reportRun(deployed);
     location.hash = rolloutLink(deployed);
     await account.refresh();
@@ -56,7 +136,7 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
   async function showManifests() {
     const input = JSON.stringify(form);
     const [{ objects }, { toYaml }] = await Promise.all([
-      deployImage({ ...toDeployInput(form), dryRun: true }),
+      deployImage({ ...toInput(form, present), dryRun: true }),
       import("/assets/editor.js").catch(explainLoadFailure("preview")),
     ]);
     preview = { input, manifests: objects.map(hideSecretValues).map(toYaml).join("---\n") };
@@ -82,10 +162,10 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
   return () => (
     <Form onSubmit={() => action.run(deploy)}>
       <Card
-        title={isUpdate ? `Update ${initial.name} in ${initial.cluster || initial.name}` : "Deploy an image"}
+        title={isUpdate ? `Update ${present.name} in ${present.cluster}` : "Deploy an image"}
         description={
           isUpdate
-            ? "Empty fields keep their present settings. Variables, volumes and domains are added to the present ones."
+            ? "Only the fields that you edit change, and clearing one restores its default. Variables, volumes and domains are added to the present ones."
             : "Runs a container image and serves its port at a URL. A new cluster sleeps while it has no requests."
         }
       >
@@ -93,7 +173,7 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
           <Field
             label="Image"
             hint="A public image, or one in your registry."
-            placeholder={isUpdate ? "The image that serves now" : "nginx:alpine"}
+            placeholder={isUpdate ? "The present image" : "nginx:alpine"}
             list="deploy-images"
             required={!isUpdate}
             {...control("image")}
@@ -101,14 +181,13 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
           <Field
             label="Port"
             hint="The container's port. Optional without a URL, or if an image in your registry exposes one."
-            type="number"
-            min="1"
-            max="65535"
+            inputmode="numeric"
             {...control("port")}
           />
           <Field
             label="App name"
-            hint="Defaults to the image's name. An existing app is updated."
+            hint={isUpdate ? undefined : "Defaults to the image's name. Enter an existing app's name to update it."}
+            readonly={isUpdate}
             {...control("name")}
           />
           <TextArea
@@ -124,14 +203,15 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
           />
           <Field
             label="Cluster"
-            hint="Defaults to the app's name. Created if it is missing."
+            hint={isUpdate ? undefined : "Defaults to the app's name. Created if it is missing."}
+            readonly={isUpdate}
             list="deploy-clusters"
             {...control("cluster")}
           />
           <div class="field">
             <label for="deploy-hasUrl">URL</label>
             <select aria-describedby="deploy-hasUrl-hint" {...control("hasUrl")}>
-              <option value="">{isUpdate ? "Keep the present setting" : "A URL, unless it is a database"}</option>
+              {!isUpdate && <option value="">A URL, unless it is a database</option>}
               <option value="true">A URL</option>
               <option value="false">No URL</option>
             </select>
@@ -152,29 +232,24 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
             <Notice tone="warning">A deployment cannot make this cluster public. Use its Access tab when the release works.</Notice>
           )}
         </div>
-        <details class="card-body">
+        <details class="card-body" open={isUpdate}>
           <summary>More settings</summary>
           <div class="fields">
             <Field
               label="Replicas"
               hint="The number of Pods. A new app has one."
-              type="number"
-              min="1"
+              inputmode="numeric"
               {...control("replicas")}
             />
             <Field
-              label="Memory (MiB)"
-              hint="What each Pod reserves, and its limit."
-              type="number"
-              min="16"
+              label="Memory"
+              hint="What each Pod reserves, and its limit, such as 512Mi."
+              placeholder="No limit"
               {...control("memory")}
             />
             <Field
               label="CPUs"
               hint="What each Pod reserves, such as 0.5."
-              type="number"
-              min="0.001"
-              step="any"
               {...control("cpu")}
             />
             <Field
@@ -188,11 +263,12 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
               hint="The first label of the URL, directly below this server's domain."
               {...control("shortName")}
             />
-            <TextArea label="Volumes" hint="One on each line, such as /data or /data:2Gi." {...control("volumes")} />
+            <TextArea label="Volumes" hint="Paths with optional sizes, such as /data 2Gi, /logs." {...control("volumes")} />
             <Field label="Domains" hint="Your own host names, separated by commas." {...control("domains")} />
             <TextArea
               label="Command"
-              hint="Replaces the entrypoint. One argument on each line."
+              hint="Replaces the entrypoint. Quote its words as in a shell."
+              rows={form.command.length > ONE_ROW_CHARS ? 4 : 1}
               {...control("command")}
             />
             <Field
@@ -204,9 +280,7 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
               label="Timeout (seconds)"
               hint="The release fails unless it works within this time."
               placeholder="600"
-              type="number"
-              min="1"
-              max="86400"
+              inputmode="numeric"
               {...control("timeout")}
             />
           </div>

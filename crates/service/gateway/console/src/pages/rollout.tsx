@@ -21,23 +21,31 @@ const STEPS: [Rollout["step"], string][] = [
   ["Route", "Route the traffic"],
 ];
 
-export const STATUSES: Record<Rollout["phase"], Status> = {
+const STATUSES: Record<Rollout["phase"], Status> = {
   Progressing: { label: "Deploying", tone: "warning" },
   Ready: { label: "Ready", tone: "good" },
   Failed: { label: "Failed", tone: "bad" },
 };
 
-/** The warnings of the last release that this browser tab has submitted. */
-let lastRun: (AppId & { warnings: string[] }) | undefined;
+function statusOf({ phase, outcome, step, asleep }: Rollout): Status {
+  if (phase === "Ready" && asleep) return { label: "Sleeping", tone: "neutral" };
+  if (phase === "Progressing" && outcome === "Worked" && step !== "Route") return { label: "Starting", tone: "warning" };
+  return STATUSES[phase];
+}
 
-export function rememberWarnings({ cluster, name, warnings }: AppId & { warnings: string[] }): void {
-  lastRun = { cluster, name, warnings };
+type Run = AppId & Pick<Deployed, "notes" | "warnings">;
+
+/** The last release that this browser tab has submitted. */
+let lastRun: Run | undefined;
+
+export function rememberRun({ cluster, name, notes, warnings }: Run): void {
+  lastRun = { cluster, name, notes, warnings };
 }
 
 /** Shows the result of `deployImage`. */
 export function reportRun(deployed: Deployed): void {
-  rememberWarnings(deployed);
-  if (deployed.unchanged) toast(`${deployed.name} is unchanged, so it was not restarted.`);
+  rememberRun(deployed);
+  if (deployed.unchanged && !deployed.notes) toast(`${deployed.name} is unchanged, so it was not restarted.`);
   if (deployed.hasPrivateUrl) toast(`The URL of ${deployed.name} admits only members, share links and header secrets.`);
 }
 
@@ -58,8 +66,10 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
     void rollout.refresh();
   }
 
-  const warningNotices = (warnings: string[]) =>
-    [...(ownRun()?.warnings ?? []), ...warnings].map((warning) => <Notice tone="warning">{sentence(warning)}</Notice>);
+  const notices = (warnings: string[] = []) => [
+    ownRun()?.notes?.map((note) => <Notice tone="neutral">{sentence(note)}</Notice>),
+    [...(ownRun()?.warnings ?? []), ...warnings].map((warning) => <Notice tone="warning">{sentence(warning)}</Notice>),
+  ];
 
   const progress = ({ release, phase, step, message, url, pod, log, warnings, urlCheck, ...state }: Rollout, runsOnce = false) => (
     <>
@@ -85,7 +95,7 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
               </div>
             </Notice>
           )}
-          {warningNotices(warnings)}
+          {notices(warnings)}
         </div>
       </Card>
       {pod && log && (
@@ -106,12 +116,12 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
     return (
       <section class="stack tight" aria-label="Rollout">
         <Notice tone={isCheckingUrl ? "neutral" : "good"}>{sentence(state.message)}</Notice>
-        {warningNotices(state.warnings)}
+        {notices(state.warnings)}
       </section>
     );
   }
 
-  return { rollout, progress, summary };
+  return { rollout, progress, summary, notices };
 }
 
 export function createRolloutPage(lifetime: AbortSignal, cluster: string, name: string): View {
@@ -123,7 +133,7 @@ export function createRolloutPage(lifetime: AbortSignal, cluster: string, name: 
         <header class="row spread">
           <div class="row">
             <AppHeading app={{ cluster, name }} />
-            {rollout.value && <Badge {...STATUSES[rollout.value.phase]} />}
+            {rollout.value && !rollout.error && <Badge {...statusOf(rollout.value)} />}
           </div>
           <div class="row">
             <ButtonLink href={deployLink({ cluster, name })} {...needsRole("edit", cluster)}>

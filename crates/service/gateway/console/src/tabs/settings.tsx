@@ -47,9 +47,9 @@ const WAKE_SCHEDULE: Editable = { path: ["sleep", "wakeSchedule"], parse: String
 const EXEMPTIONS: (Editable & { label: string; hint: string })[] = [
   {
     path: ["sleep", "exemptPaths"],
-    parse: toList,
+    parse: (text) => [text],
     label: "Exempt paths",
-    hint: "One on each line, such as /healthz. Their requests neither wake the cluster nor keep it awake.",
+    hint: "A list, such as /healthz, /robots.txt. Their requests neither wake the cluster nor keep it awake.",
   },
   {
     path: ["sleep", "exemptUserAgents"],

@@ -52,7 +52,7 @@ export function createVisitorCards(context: TabContext): View {
           <TextArea
             id="exempt-paths"
             label="Paths without a sign-in"
-            hint="One on each line, such as /webhooks/stripe. Each includes the paths below it."
+            hint="A list, such as /webhooks/stripe, /robots.txt. Each includes the paths below it."
             {...bind(form, "paths")}
           />
           <Checkbox state={form} name="openLoadBalancers">
@@ -65,7 +65,7 @@ export function createVisitorCards(context: TabContext): View {
       // Only edited fields are saved, which preserves a concurrent change to the other.
       submit: () =>
         update({
-          exemptPaths: form.paths === initialPaths ? undefined : form.paths.split(/\s+/).filter(Boolean),
+          exemptPaths: form.paths === initialPaths ? undefined : [form.paths],
           openLoadBalancers: form.openLoadBalancers === openLoadBalancers ? undefined : form.openLoadBalancers,
         }),
     });
