@@ -6,7 +6,7 @@ use super::locks::{self, ExclusiveLocks, OwnLock};
 use super::migration;
 use crate::config::{Config, ReplicaCheck};
 use anyhow::{Context, Result};
-use replicas::{Admission, Phase, Replica};
+use replicas::{Admission, Phase, Replica, Table};
 use runtime::TaskSet;
 use server_base::peers::Peers;
 use std::sync::Arc;
@@ -46,15 +46,7 @@ impl Membership {
 
         let mut admission = Admission::new(store.clone(), &own.name);
         let table = admission.table().await.context(CANNOT_JOIN)?;
-        for setting in RETIRED_SETTINGS {
-            if table
-                .members
-                .iter()
-                .any(|(name, other)| *name != own.name && other.shared_settings.contains_key(setting))
-            {
-                own.shared_settings.insert(setting.to_owned(), String::new());
-            }
-        }
+        adopt_retired_settings(&mut own, &table);
 
         let mut exclusive_locks = None;
         let mut lock = None;
@@ -112,10 +104,43 @@ impl Membership {
     }
 }
 
+fn adopt_retired_settings(own: &mut replicas::Options, table: &Table) {
+    for setting in RETIRED_SETTINGS {
+        if table.members.iter().any(|(name, other)| *name != own.name && other.shared_settings.contains_key(setting)) {
+            own.shared_settings.insert(setting.to_owned(), String::new());
+        }
+    }
+}
+
 async fn compare(admission: &mut Admission, locks: Option<&ExclusiveLocks>, flags: &SameFlags) -> Result<()> {
     admission.require(&SupportedRelease).await.context(CANNOT_JOIN)?;
     if let Some(locks) = locks {
         admission.require(locks).await.context(CANNOT_JOIN)?;
     }
     admission.require(flags).await.context(CANNOT_JOIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_replica_joins_those_of_an_earlier_release_with_and_without_a_gateway() {
+        let with_gateway = json!({"pass --gateway-listen to all replicas or to none": ""});
+        for (name, settings, expected) in [
+            ("other", json!({}), json!({})),
+            ("other", with_gateway.clone(), with_gateway.clone()),
+            ("own", with_gateway, json!({})),
+        ] {
+            let member = json!({
+                "process": "", "address": "", "leaseMillis": 1, "phase": "Ready", "shards": [0], "sharedSettings": settings,
+            });
+            let mut table = Table::default();
+            table.members.insert(name.to_owned(), serde_json::from_value(member).unwrap());
+            let mut own = replicas::Options::new("own", "127.0.0.1:1");
+            adopt_retired_settings(&mut own, &table);
+            assert_eq!(json!(own.shared_settings), expected, "{name}");
+        }
+    }
 }

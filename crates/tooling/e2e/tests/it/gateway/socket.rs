@@ -178,3 +178,25 @@ fn an_edit_that_admits_the_first_account_starts_the_audit_log() -> Result<()> {
     e2e::until("the audit event", e2e::WAIT_TIMEOUT, || Ok(fs::read_to_string(&log)?.contains("createCluster")))?;
     gateway.env.teardown()
 }
+
+#[test]
+fn a_start_without_flags_revokes_no_kubeconfig_of_an_account() -> Result<()> {
+    let network = local_network()?;
+    let user = User::create(&network, "user.test")?;
+    let mut gateway = GatewayEnv::simulated(&network, &["--allow-anyone"])?;
+    let (kubectl, _) = gateway.cluster(&user.tokens(), "shop")?;
+    let plc_flag = format!("--plc-url={}", network.plc_url());
+    let mut restart_with = |flag: &str| {
+        gateway.env.crash();
+        gateway.env.set_flags(&["--tombstone-sweep-interval=1s", &plc_flag, flag]);
+        gateway.env.start()
+    };
+    restart_with("--no-prepare")?;
+    // A sweep that does not run leaves nothing to wait for.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    kubectl.run_ok(&["get", "namespaces"])?;
+
+    restart_with("--allow-account=did:web:other.test")?;
+    e2e::until("the revocation", e2e::WAIT_TIMEOUT, || Ok(kubectl.run_ok(&["get", "namespaces"]).is_err()))?;
+    gateway.env.teardown()
+}

@@ -45,7 +45,7 @@ pub(super) fn check(site: &Site, page: &str, grant: &Grant, clusters: &[Cluster]
 /// Checks the page that a share link opens. Another site would receive the link's token.
 pub(crate) fn check_served(cluster: &Cluster, page: &str) -> Result<()> {
     let Some(base) = &cluster.status.ingress_url else {
-        return Err(Error::invalid("this server serves no URLs, so a share link cannot work"));
+        return Err(Error::invalid(deploy::NO_INGRESS));
     };
     if Url::parse(page).is_ok_and(|url| serves(cluster, &url)) {
         return Ok(());
