@@ -22,7 +22,7 @@ use crate::concurrency::sessions::ConnectionSessions;
 use crate::http_util::headers::{TOKEN_PROTOCOL_PREFIX, header_values};
 use crate::options::Options;
 use crate::pki::{Binding, ServerKeys};
-use crate::request::GROUP_CONTROLLERS;
+use crate::request::{GROUP_CONTROLLERS, ROOT_CLUSTER};
 use crate::routing::{ConnectionRoutes, Hello};
 use crate::storage::{Reader, meta};
 use apimachinery::auth::{GROUP_AUTHENTICATED, UserInfo};
@@ -234,7 +234,7 @@ impl Authenticator {
         {
             return Ok(None);
         }
-        let is_revoked = api::account::owning_account(&identity.cluster).is_some()
+        let is_revoked = identity.cluster != ROOT_CLUSTER
             && (Box::pin(self.is_parent_revoked(&identity.cluster, &identity.user)).await?
                 || Box::pin(self.predates_sign_out(&identity, issuance.time)).await?);
         Ok((!is_revoked).then_some(identity))
@@ -260,8 +260,8 @@ impl Authenticator {
         let identity = user.map(|mut user| {
             // The controllers group is reserved for in-process clients.
             user.groups.retain(|group| group != GROUP_CONTROLLERS);
-            // If a user account owns the cluster, a certificate issued to that user grants `system:masters`.
-            if api::account::owning_account(&cluster).is_some() {
+            // An owner certificate grants `system:masters`. In `root`, no record is checked, so none is valid.
+            if cluster != ROOT_CLUSTER {
                 certificate::promote_owner(&mut user, certificate);
             }
             Identity { user, cluster }

@@ -3,7 +3,7 @@
 //! A member's certificate names the group of their role. The bindings of these groups are not stored, so every cluster
 //! has them, including one from an earlier release or from an archive.
 
-use api::account::{MemberRole, is_workspace, owning_account};
+use api::account::{MemberRole, is_workspace};
 use apimachinery::auth::UserInfo;
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ pub(crate) fn is_member(user: &UserInfo) -> bool {
 
 /// Returns the role and the bindings that a logical cluster has in addition to its stored ones.
 pub(crate) fn rbac_objects(cluster: &str) -> Vec<Value> {
-    if owning_account(cluster).is_none() || is_workspace(cluster) {
+    if is_workspace(cluster) {
         return Vec::new();
     }
     let binding = |role: MemberRole, cluster_role: &str| {

@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock, Weak};
 /// Selects the sessions to end.
 #[derive(Clone, Debug)]
 pub(crate) enum Revocation {
-    /// All sessions in the clusters and workspaces of this account ID.
+    /// All sessions in the clusters and workspaces of this account ID. For `root`, only those of recorded certificates.
     Account(String),
     /// All sessions in this logical cluster.
     Cluster(String),
@@ -48,7 +48,10 @@ impl Scope {
         match revocation {
             Revocation::Account(_) | Revocation::Cluster(_) if self.outlasts_cluster => false,
             Revocation::Account(account) if self.member_account.as_ref() == Some(account) => true,
-            Revocation::Account(account) => api::account::owning_account(&self.cluster) == Some(account),
+            Revocation::Account(account) => match api::account::owning_account(&self.cluster) {
+                Some(owner) => owner == account,
+                None => account == api::account::ROOT && self.serial.is_some(),
+            },
             Revocation::Cluster(cluster) => self.cluster == *cluster,
             Revocation::Certificate(serial) => self.serial.as_ref() == Some(serial),
             Revocation::Node { cluster, node } => self.cluster == *cluster && self.node.as_ref() == Some(node),

@@ -10,7 +10,7 @@ use crate::auth::members::is_member;
 use crate::concurrency::sessions::{ConnectionSessions, Scope, Session};
 use crate::http_util::respond::GuardedBody;
 use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext, origin};
-use crate::storage::tenancy::{Key, account_denied};
+use crate::storage::tenancy::account_denied;
 use api::account::workspace_name;
 use apimachinery::auth::UserInfo;
 use apimachinery::status::ApiError;
@@ -32,23 +32,23 @@ impl FilterChain {
         let cluster = if origin::is_operator(&context.user, cluster) { ROOT_CLUSTER } else { cluster };
         let serial = certificate::owner_serial(&context.user);
         let mut scope = session_scope(cluster, &context.user);
-        let mut member_workspace = None;
+        let mut member = None;
         if serial.is_some() && is_member(&context.user) {
-            member_workspace = Some(workspace_name(&context.user.name));
+            member = Some(context.user.name.clone());
         } else if let Some(parent) = derived::parent(&context.user) {
             let record = Box::pin(self.storage().certificate(cluster, parent)).await?;
-            member_workspace = record.and_then(|record| record.member().map(workspace_name));
+            member = record.and_then(|record| record.member().map(str::to_owned));
         }
-        if let Some(workspace) = &member_workspace {
-            let account = Box::pin(self.storage().tenancy_record(Key::AccountId { workspace })).await?;
+        if let Some(did) = &member {
+            let account = Box::pin(self.storage().account_id(did)).await?;
             scope.member_account = Some(account.ok_or_else(ApiError::unauthorized)?);
         }
         if let Some(session) = connection.and_then(|connection| connection.get(&scope)) {
             return Ok(session);
         }
         let session = self.storage().sessions().register(scope);
-        if let Some(workspace) = &member_workspace
-            && Box::pin(self.storage().denial(workspace)).await?.is_some()
+        if let Some(did) = &member
+            && Box::pin(self.storage().denial(&workspace_name(did))).await?.is_some()
         {
             return Err(account_denied());
         }

@@ -13,8 +13,8 @@ use crate::storage::usage::Allowance;
 use crate::storage::workspaces::stored_object;
 use crate::storage::{Target, meta, no_such_cluster};
 use api::account::{
-    AccountUsage, LimitState, MemoryShare, MemoryUsage, MonthlyResource, Resources, is_account_id, owning_account,
-    workspace_of,
+    AccountUsage, LimitState, MemoryShare, MemoryUsage, MonthlyResource, ROOT, Resources, is_account_id,
+    owning_account, workspace_of,
 };
 use api::kcp::tenancy::{PHASE_LABEL, phase};
 use api::suspension::is_suspended_claim;
@@ -22,7 +22,7 @@ use apimachinery::definition::GroupResource;
 use apimachinery::selector::Labels as _;
 use apimachinery::status::ApiError;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The origin of an object's new content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +45,12 @@ impl Registry {
             stored_bytes: self.storage().footprint(account).await?.stored,
         };
         Ok(AccountUsage { limits, usage })
+    }
+
+    /// Returns the number of clusters and nodes of the operator account, which has no limits. Its objects are not metered.
+    pub async fn operator_usage(&self) -> Result<Resources, ApiError> {
+        let clusters = self.count(Counted::Clusters, ROOT).await?;
+        Ok(Resources { clusters, nodes: self.count(Counted::Nodes, ROOT).await?, ..Resources::default() })
     }
 
     /// Returns the memory budget of an account ID and its use in this process.
@@ -77,7 +83,28 @@ impl Registry {
 
     /// Lists the logical clusters of an account ID.
     pub async fn account_clusters(&self, account: &str) -> Result<Vec<String>, ApiError> {
+        if account == ROOT {
+            return Ok(self.account_cluster_names(ROOT).await?.into_keys().collect());
+        }
         self.storage().account_clusters(account).await
+    }
+
+    /// Returns the names of the Clusters of an account ID, by logical cluster.
+    pub async fn account_cluster_names(&self, account: &str) -> Result<BTreeMap<String, String>, ApiError> {
+        if account != ROOT {
+            return self.storage().account_cluster_names(account).await;
+        }
+        // The store has no index of the Clusters in `root`.
+        let root = self.reader().logical_cluster(ROOT).await?.ok_or_else(|| no_such_cluster(ROOT))?;
+        let clusters = GroupResource { group: api::GROUP.into(), resource: "clusters".into() };
+        let mut names = BTreeMap::new();
+        for object in self.reader().list_encoded(&root, &clusters).await? {
+            let Ok(cluster) = object.parse() else { continue };
+            if let Some(logical_cluster) = cluster["status"]["logicalCluster"].as_str() {
+                names.insert(logical_cluster.to_owned(), meta::field(&cluster, "name").to_owned());
+            }
+        }
+        Ok(names)
     }
 
     /// Counts the objects in all workspaces of an account, except for suspended nodes.

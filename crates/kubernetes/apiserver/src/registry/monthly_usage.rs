@@ -10,7 +10,7 @@ mod update;
 use self::update::Update;
 use super::{Registry, Transaction};
 use crate::storage::tenancy::{ClusterSize, JoinedNodes, Key, NodeRun, StorageSizes, decode};
-use api::account::{Month, MonthlyUsage, OUTSIDE_CLUSTERS, StorageSize, Traffic};
+use api::account::{Month, MonthlyUsage, OUTSIDE_CLUSTERS, ROOT, StorageSize, Traffic};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use jiff::{SignedDuration, Timestamp};
@@ -87,11 +87,6 @@ impl Registry {
         self.storage().stored_bytes_by_cluster(account).await.map(drop)
     }
 
-    /// Returns the names of the Clusters of an account ID, by logical cluster.
-    pub async fn account_cluster_names(&self, account: &str) -> Result<BTreeMap<String, String>, ApiError> {
-        self.storage().account_cluster_names(account).await
-    }
-
     /// Moves the time of an account ID's running nodes to its records, for the periods that began before `before`. A
     /// restored server has no nodes, and would otherwise lack all of their time.
     ///
@@ -151,11 +146,14 @@ impl Registry {
         volume_bytes: &BTreeMap<String, u64>,
         recorded: &StorageSizes,
     ) -> Result<BTreeMap<String, ClusterSize>, ApiError> {
-        let mut names = self.storage().account_cluster_names(account).await?;
+        let mut names = self.account_cluster_names(account).await?;
         names.insert(account.to_owned(), OUTSIDE_CLUSTERS.to_owned());
         let is_all_recorded = names.keys().all(|cluster| recorded.clusters.contains_key(cluster));
         let mut object_bytes: BTreeMap<&str, u64> = BTreeMap::new();
-        if is_all_recorded && !self.storage().has_meter(account) {
+        if account == ROOT {
+            // The operator's objects are not metered, and it can have thousands of clusters without files.
+            names.retain(|cluster, _| volume_bytes.get(cluster).is_some_and(|bytes| *bytes > 0));
+        } else if is_all_recorded && !self.storage().has_meter(account) {
             // The objects of an idle account have not been written since their last measurement.
             let sizes = recorded.clusters.iter();
             object_bytes.extend(sizes.map(|(cluster, entry)| (cluster.as_str(), entry.size.object_kib << 10)));

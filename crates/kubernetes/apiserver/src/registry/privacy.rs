@@ -6,7 +6,7 @@ use crate::storage::keys;
 use crate::storage::privacy::Marks;
 use crate::storage::tenancy::{Account, Key};
 use api::access::AccessMode;
-use api::account::{DID_ANNOTATION, account_of};
+use api::account::{DID_ANNOTATION, OPERATOR_DID, account_of, is_workspace};
 use api::outbound::Outbound;
 use apimachinery::status::ApiError;
 use serde_json::Value;
@@ -50,9 +50,12 @@ pub(super) async fn mark_record(
 }
 
 impl Registry {
-    /// Returns the DID of the account that owns a logical cluster, if an account does.
+    /// Returns the DID of the account that owns the logical cluster of a Cluster, unless that account was deleted.
     pub async fn cluster_owner(&self, cluster: &str) -> Result<Option<String>, ApiError> {
-        let Some(account) = account_of(cluster) else { return Ok(None) };
+        if is_workspace(cluster) {
+            return Ok(None);
+        }
+        let Some(account) = account_of(cluster) else { return Ok(Some(OPERATOR_DID.to_owned())) };
         let record = self.storage().tenancy_record::<Account>(Key::Account { account }).await?;
         Ok(record.and_then(|mut record| record.annotations.remove(DID_ANNOTATION)))
     }

@@ -4,19 +4,23 @@
 //! user name. The account is stored as a Workspace object in `root`, the operator's top-level cluster. To *deny* an
 //! account is to suspend it: an annotation on the Workspace records the reason, and the account's clusters refuse
 //! requests until the denial is lifted.
+//!
+//! The *operator account* has no Workspace. Its workspace and its account ID are `root`, and it is never denied.
 
 mod call_meter;
 mod certificates;
 
 use super::local::{LocalTransport, OwnerTransport};
+use crate::concurrency::sessions::Revocation;
 use crate::filters::FilterChain;
 use crate::request::{GROUP_CONTROLLERS, ROOT_CLUSTER};
-use crate::storage::meta;
 use crate::storage::tenancy::Key;
-use api::Workspace;
+use crate::storage::{meta, no_such_cluster};
 use api::account::{
-    DENIED_ANNOTATION, Denial, HANDLE_ANNOTATION, MemberRole, NodeHistory, workspace_name, workspace_path,
+    DENIED_ANNOTATION, Denial, HANDLE_ANNOTATION, MemberRole, NodeHistory, OPERATOR_DID, cluster_path, workspace_name,
+    workspace_path,
 };
+use api::{Cluster, Workspace};
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::status::ApiError;
 use call_meter::CallMeter;
@@ -24,8 +28,11 @@ use controller_runtime::{CallBudget, Client, ClientError, ListOptions};
 use runtime::KeyedMutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use store::Txn;
 
 const MAX_UPDATE_ATTEMPTS: usize = 8;
+/// The `kubeconfig` subresource of a Cluster issues its certificates to the same user.
+const OPERATOR_USER: &str = "admin";
 
 /// Creates and suspends accounts, and issues their credentials. Clones share the same state.
 ///
@@ -58,6 +65,32 @@ impl Accounts {
         self.root.get("", &workspace_name(did)).await.map_err(api_error)
     }
 
+    /// Returns the account ID of a DID, which is the logical cluster of its workspace.
+    pub async fn id(&self, did: &str) -> Result<Option<String>, ApiError> {
+        if did == OPERATOR_DID {
+            return Ok(Some(ROOT_CLUSTER.to_owned()));
+        }
+        Ok(self.get(did).await?.and_then(|workspace| workspace.spec.cluster))
+    }
+
+    /// Returns the path of a DID's workspace, which follows `/clusters/` in URLs.
+    pub fn workspace_path(did: &str) -> String {
+        if did == OPERATOR_DID { ROOT_CLUSTER.to_owned() } else { workspace_path(&workspace_name(did)) }
+    }
+
+    /// Returns the path of a cluster in a DID's workspace, which follows `/clusters/` in URLs.
+    pub fn cluster_path(did: &str, cluster: &Cluster) -> String {
+        if did == OPERATOR_DID {
+            return cluster.status.logical_cluster.clone().unwrap_or_default();
+        }
+        cluster_path(&workspace_name(did), cluster.metadata.name.as_deref().unwrap_or_default())
+    }
+
+    /// Returns the user name in the owner certificates of a DID.
+    pub fn owner_name(did: &str) -> &str {
+        if did == OPERATOR_DID { OPERATOR_USER } else { did }
+    }
+
     /// Lists all Workspaces in `root`.
     pub async fn list(&self) -> Result<Vec<Workspace>, ApiError> {
         self.root.list("", &ListOptions::default()).await.map_err(api_error)
@@ -78,7 +111,12 @@ impl Accounts {
 
     /// Suspends an account and revokes its certificates in one transaction, then ends the open requests to its
     /// clusters. [`Denial::User`], with which users revoke their own access, never replaces an existing reason.
+    ///
+    /// The operator account only loses its certificates.
     pub async fn deny(&self, did: &str, reason: Denial) -> Result<(), ApiError> {
+        if did == OPERATOR_DID {
+            return self.revoke_operator_certificates().await;
+        }
         // If a suspended account's Workspace was deleted, the server restores the denial annotation when it is created
         // again. Create it first, so that `edit` finds that earlier reason.
         self.ensure(did, None).await?;
@@ -88,6 +126,14 @@ impl Accounts {
             }
         };
         self.annotate(did, edit).await.map(drop)
+    }
+
+    async fn revoke_operator_certificates(&self) -> Result<(), ApiError> {
+        let storage = self.filters.storage();
+        let root = storage.logical_cluster(ROOT_CLUSTER).await?.ok_or_else(|| no_such_cluster(ROOT_CLUSTER))?;
+        let ops = vec![Key::LastDenied { account: ROOT_CLUSTER }.put(&meta::now())?];
+        let revocation = Revocation::Account(ROOT_CLUSTER.to_owned());
+        storage.commit_detached(&root, Txn { conditions: Vec::new(), ops }, None, Some(revocation)).await.map(drop)
     }
 
     /// Lifts an account's denial if it has this reason. The certificates stay revoked.
@@ -115,13 +161,13 @@ impl Accounts {
     /// A privileged client for a user's Clusters and NodeClaims (requests for a node). It gets 404 if the account is
     /// missing.
     pub fn workspace_client(&self, did: &str) -> Client {
-        self.root.cluster(workspace_path(&workspace_name(did)))
+        self.root.cluster(Self::workspace_path(did))
     }
 
-    /// Returns the budget for one call of a DID to another component. It is unlimited if the account is missing.
+    /// Returns the budget for one call of a DID to another component. It is unlimited if the account is missing, and
+    /// for the operator account.
     pub async fn call_budget(&self, did: &str) -> Result<CallBudget, ApiError> {
-        let storage = self.filters.storage();
-        let account = storage.tenancy_record::<String>(Key::AccountId { workspace: &workspace_name(did) }).await?;
+        let account = self.filters.storage().account_id(did).await?;
         self.call_budget_in(&account.unwrap_or_default()).await
     }
 

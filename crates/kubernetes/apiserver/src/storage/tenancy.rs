@@ -9,8 +9,8 @@
 
 use super::{Storage, store_error};
 use api::account::{
-    CertificateRecord, Denial, Month, NodeGroup, NodeHistory, ROOT, Resources, StorageSize, is_account_id,
-    is_workspace, owning_account, workspace_name,
+    CertificateRecord, Denial, Month, NodeGroup, NodeHistory, OPERATOR_DID, ROOT, Resources, StorageSize,
+    is_account_id, is_workspace, owning_account, workspace_name,
 };
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -43,7 +43,8 @@ pub(crate) enum Key<'a> {
     Cluster { workspace: &'a str, name: &'a str },
     /// The size in bytes of the record of an APIExport that a cluster or workspace of the account has created.
     Export { account: &'a str, identity: &'a str },
-    /// The time of the last suspension. Certificates that were stored before this key was written count as revoked.
+    /// The time of the last suspension. Certificates that were stored before this key was written count as revoked. For
+    /// `root`, it is the time at which the operator last signed out everywhere.
     LastDenied { account: &'a str },
     /// The time at which the last denial ended that the owner imposed by signing out everywhere.
     SignedOutUntil { account: &'a str },
@@ -162,7 +163,7 @@ pub(crate) enum Sleep {
 pub(crate) struct JoinedNodes {
     pub(crate) names: BTreeSet<String>,
     pub(crate) history: NodeHistory,
-    /// By node name. Only the clusters of accounts have entries.
+    /// By node name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) runs: BTreeMap<String, NodeRun>,
 }
@@ -223,6 +224,14 @@ impl Storage {
 
     pub(crate) async fn denial(&self, workspace: &str) -> Result<Option<Denial>, ApiError> {
         self.tenancy_record(Key::Denial { workspace }).await
+    }
+
+    /// Returns the account ID of a DID.
+    pub(crate) async fn account_id(&self, did: &str) -> Result<Option<String>, ApiError> {
+        if did == OPERATOR_DID {
+            return Ok(Some(ROOT.to_owned()));
+        }
+        self.tenancy_record(Key::AccountId { workspace: &workspace_name(did) }).await
     }
 
     /// Returns `None` if there is no such account.
@@ -290,14 +299,12 @@ impl Storage {
     }
 
     async fn last_denied_of_member(&self, did: &str) -> Result<Option<Entry>, ApiError> {
-        let account: Option<String> = self.tenancy_record(Key::AccountId { workspace: &workspace_name(did) }).await?;
-        let Some(account) = account else { return Ok(None) };
+        let Some(account) = self.account_id(did).await? else { return Ok(None) };
         self.tenancy_entry(Key::LastDenied { account: &account }).await
     }
 
     async fn last_denied(&self, cluster: &str) -> Result<Option<Entry>, ApiError> {
-        let Some(account) = owning_account(cluster) else { return Ok(None) };
-        self.tenancy_entry(Key::LastDenied { account }).await
+        self.tenancy_entry(Key::LastDenied { account: owning_account(cluster).unwrap_or(ROOT) }).await
     }
 
     /// Like [`Self::check_access`], but admits the remaining nodes of a stopped cluster, so that they can terminate

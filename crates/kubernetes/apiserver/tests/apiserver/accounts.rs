@@ -9,6 +9,7 @@ mod derived;
 mod limits;
 mod memory;
 mod node_claims;
+mod operator;
 mod revocation;
 mod workspaces;
 

@@ -39,8 +39,9 @@ impl Authenticator {
     /// Whether the user's credential for `cluster` has a parent that is revoked or has no record.
     pub(crate) async fn is_parent_revoked(&self, cluster: &str, user: &UserInfo) -> Result<bool, ApiError> {
         let Some(serial) = parent(user) else { return Ok(false) };
-        let Some(account) = owning_account(cluster) else { return Ok(true) };
-        if let Some(record) = self.reader.certificate(account, serial).await? {
+        if let Some(account) = owning_account(cluster)
+            && let Some(record) = self.reader.certificate(account, serial).await?
+        {
             return Ok(record.revoked_at.is_some());
         }
         // The removal of a member revokes only the certificates that have not expired.

@@ -1,10 +1,10 @@
-//! Counts the bytes in the tunnels of the accounts' nodes.
+//! Counts the bytes in the tunnels of the nodes.
 //!
 //! Every connection from the server to a Pod passes through a tunnel. A tunnel ends in one replica, so traffic that
 //! another replica has forwarded counts once.
 
 use super::TunnelHub;
-use api::account::{Traffic, account_of};
+use api::account::Traffic;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -25,12 +25,9 @@ struct Counter {
 }
 
 impl Counters {
-    /// Wraps the connection of a node. The bytes of the operator's own clusters are not reported.
+    /// Wraps the connection of a node.
     pub(super) fn count<S>(&self, cluster: &str, stream: S) -> CountedStream<S> {
-        let counter = match account_of(cluster) {
-            Some(_) => self.0.lock().entry(cluster.to_owned()).or_default().clone(),
-            None => Arc::default(),
-        };
+        let counter = self.0.lock().entry(cluster.to_owned()).or_default().clone();
         CountedStream { stream, counter }
     }
 
@@ -51,7 +48,7 @@ impl Counters {
 }
 
 impl TunnelHub {
-    /// Returns the traffic of the accounts' logical clusters since the last call.
+    /// Returns the traffic of the logical clusters since the last call.
     pub fn take_traffic(&self) -> Vec<(String, Traffic)> {
         self.traffic.take()
     }

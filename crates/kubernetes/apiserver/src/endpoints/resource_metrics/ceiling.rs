@@ -15,7 +15,7 @@ const NANOCORES_PER_MILLICORE: u64 = 1_000_000;
 pub(super) struct Ceiling(Usage);
 
 impl Ceiling {
-    /// `size` is from the node's NodeClaim. The server records it only for the clusters of accounts.
+    /// `size` is from the node's NodeClaim. A node that has joined under an earlier release may have none.
     pub(super) fn of_node(size: Option<&NodeGroup>) -> Self {
         Self(Usage {
             cpu_nanocores: size.map_or(u64::MAX, |size| u64::from(size.cpus) * 1000 * NANOCORES_PER_MILLICORE),

@@ -6,7 +6,7 @@ use crate::registry::Registry;
 use crate::storage::store_error;
 use crate::storage::tenancy::{Account, JoinedNodes, Key, StorageSizes, decode};
 use api::account::{
-    LimitState, LimitStatus, Month, MonthlyLimits, MonthlyResource, MonthlyUsage, UsageReport, account_of,
+    LimitState, LimitStatus, Month, MonthlyLimits, MonthlyResource, MonthlyUsage, ROOT, UsageReport, account_of,
 };
 use apimachinery::status::ApiError;
 use jiff::Timestamp;
@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 use store::{Entry, KeyRange, RangeOptions, Revision};
 
 impl Registry {
-    /// Returns the usage of one account ID, or of all accounts, from one snapshot of the store.
+    /// Returns the usage of one account ID, or of all accounts but the operator's, from one snapshot of the store.
     pub async fn usage_report(&self, month: Month, account: Option<&str>) -> Result<UsageReport, ApiError> {
-        // All account IDs have the same length, so none is a prefix of another.
+        // No account ID is a prefix of another.
         let account = account.unwrap_or_default();
         let range = KeyRange::prefix(Key::Usage { month, account }.bytes());
         let finished = self.storage().store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
@@ -26,6 +26,13 @@ impl Registry {
         for entry in &finished.entries {
             let usage: MonthlyUsage = decode(entry)?;
             accounts.insert(usage.account.clone(), usage);
+        }
+        if account == ROOT {
+            let usage = accounts.entry(ROOT.to_owned()).or_default();
+            set_owner(usage, ROOT, None);
+            snapshot.add_open_periods(usage, ROOT).await?;
+        } else {
+            accounts.remove(ROOT);
         }
         for entry in snapshot.entries(Key::Account { account }).await? {
             let key = String::from_utf8_lossy(&entry.key);
@@ -73,8 +80,7 @@ struct Snapshot<'a> {
 
 impl Snapshot<'_> {
     async fn add_open_periods(&self, usage: &mut MonthlyUsage, account: &str) -> Result<(), ApiError> {
-        for entry in self.entries(Key::Cluster { workspace: account, name: "" }).await? {
-            let cluster: String = decode(&entry)?;
+        for cluster in self.clusters(account).await? {
             let nodes: Option<JoinedNodes> = self.record(Key::Nodes { cluster: &cluster }).await?;
             for (node, run) in nodes.unwrap_or_default().runs {
                 let heartbeat = last_heartbeat(self.registry, &cluster, &node).await;
@@ -92,6 +98,13 @@ impl Snapshot<'_> {
             }
         }
         Ok(())
+    }
+
+    async fn clusters(&self, account: &str) -> Result<Vec<String>, ApiError> {
+        if account == ROOT {
+            return self.registry.account_clusters(ROOT).await;
+        }
+        self.entries(Key::Cluster { workspace: account, name: "" }).await?.iter().map(decode).collect()
     }
 
     fn millis_since(&self, start: Timestamp) -> u64 {

@@ -3,7 +3,7 @@
 use crate::registry::{Registry, Transaction};
 use crate::storage::store_error;
 use crate::storage::tenancy::{Account, Key, decode};
-use api::account::{DID_ANNOTATION, HANDLE_ANNOTATION, Month, MonthlyUsage};
+use api::account::{DID_ANNOTATION, HANDLE_ANNOTATION, Month, MonthlyUsage, ROOT};
 use apimachinery::status::ApiError;
 use jiff::Timestamp;
 use runtime::KeyedGuard;
@@ -16,7 +16,7 @@ const MAX_MONTHS_PER_PERIOD: usize = 36;
 pub(super) struct Update<'a> {
     registry: &'a Registry,
     account: &'a str,
-    /// `None` if the account has been deleted.
+    /// `None` if the account has been deleted, and for the operator account.
     owner: Option<Account>,
     /// The end of the periods that this update adds.
     pub(super) now: Timestamp,
@@ -33,6 +33,9 @@ impl<'a> Update<'a> {
 
     /// Returns whether the account exists, and makes the update conflict with its removal.
     pub(super) fn require_account(&mut self) -> bool {
+        if self.account == ROOT {
+            return true;
+        }
         self.txn.conditions.push((Key::Account { account: self.account }.bytes(), Condition::Present));
         self.owner.is_some()
     }

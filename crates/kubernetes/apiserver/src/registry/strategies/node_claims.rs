@@ -63,13 +63,12 @@ impl Strategy for NodeClaims {
         let key = Key::Nodes { cluster };
         let entry = transaction.lock_key(key.bytes()).await?;
         let mut nodes: JoinedNodes = entry.as_ref().map(decode).transpose()?.unwrap_or_default();
-        if let Some(account) = owning_account(cluster) {
-            if let Some(run) = nodes.runs.remove(node) {
-                monthly_usage::end_run(transaction, account, cluster, node, &run).await?;
-            }
-            if joined && let Some(claim) = new {
-                nodes.runs.insert(node.to_owned(), NodeRun { since: jiff::Timestamp::now(), group: group_of(claim) });
-            }
+        if let Some(run) = nodes.runs.remove(node) {
+            let account = owning_account(cluster).unwrap_or(api::account::ROOT);
+            monthly_usage::end_run(transaction, account, cluster, node, &run).await?;
+        }
+        if joined && let Some(claim) = new {
+            nodes.runs.insert(node.to_owned(), NodeRun { since: jiff::Timestamp::now(), group: group_of(claim) });
         }
         if joined {
             nodes.names.insert(node.to_owned());

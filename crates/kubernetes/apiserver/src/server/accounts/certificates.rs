@@ -6,6 +6,9 @@
 //!
 //! The credentials that are derived from a workspace's certificate also need its record, and may outlive the
 //! certificate. Such a record is therefore kept after the expiry, until its space is needed.
+//!
+//! The operator's expiring certificates do not count toward a cluster's limit, because scripts request one for each
+//! command. Their records are deleted after they expire.
 
 use super::{Accounts, MAX_UPDATE_ATTEMPTS, concurrent_update};
 use crate::auth::authentication::certificate;
@@ -14,7 +17,7 @@ use crate::pki::{self, Leaf};
 use crate::storage::objects::CommitResult;
 use crate::storage::tenancy::{Account, Key, account_denied, decode};
 use crate::storage::{meta, no_such_cluster};
-use api::account::{CertificateRecord, MemberRole, OWNERS_GROUP, is_workspace, owning_account};
+use api::account::{CertificateRecord, MemberRole, OWNERS_GROUP, ROOT, is_workspace, owning_account};
 use apimachinery::status::ApiError;
 use controller_runtime::ClientCredential;
 use jiff::Timestamp;
@@ -30,7 +33,7 @@ impl Accounts {
     /// it expires with the cluster's CA. `issued_by` is a label for the record.
     ///
     /// # Errors
-    /// 403 if the account is denied, 404 if no account has this cluster, and 429 if it has too many valid certificates.
+    /// 403 if the account is denied, 404 for `root` or a missing cluster, and 429 if it has too many valid certificates.
     pub async fn issue_certificate(
         &self,
         cluster: &str,
@@ -38,7 +41,7 @@ impl Accounts {
         lifetime: Option<Duration>,
         issued_by: &str,
     ) -> Result<(ClientCredential, CertificateRecord), ApiError> {
-        self.issue(cluster, did, OWNERS_GROUP, lifetime, issued_by).await
+        self.issue(cluster, Self::owner_name(did), OWNERS_GROUP, lifetime, issued_by).await
     }
 
     /// Like [`Self::issue_certificate`], for a member of the account that owns a cluster.
@@ -56,19 +59,22 @@ impl Accounts {
     async fn issue(
         &self,
         cluster: &str,
-        did: &str,
+        user: &str,
         group: &str,
         lifetime: Option<Duration>,
         issued_by: &str,
     ) -> Result<(ClientCredential, CertificateRecord), ApiError> {
         let (storage, not_found) = (self.filters.storage(), || no_such_cluster(cluster));
-        let account = owning_account(cluster).ok_or_else(not_found)?;
+        if cluster == ROOT {
+            return Err(not_found());
+        }
+        let account = owning_account(cluster);
         let cluster_record = storage.logical_cluster(cluster).await?.ok_or_else(not_found)?;
         let now = meta::now();
         let (_, ca_expiry) = describe(&cluster_record.authority.certificate())?;
         let max_lifetime = Duration::try_from(ca_expiry.duration_since(now)).unwrap_or_default();
         let leaf = Leaf {
-            common_name: did,
+            common_name: user,
             organisations: &[group.to_owned()],
             names: &[],
             addresses: &[],
@@ -87,18 +93,31 @@ impl Accounts {
         };
 
         let _guard = self.issuing.lock(cluster.to_string()).await;
-        let existing = storage.certificates(cluster).await?;
+        let mut existing = storage.certificates(cluster).await?;
+        if account.is_none() {
+            existing.retain(|other| other.not_after < now || is_limited_in_root(other));
+        }
         let mut ops = vec![Key::Certificate { cluster, serial: &record.serial }.put(&record)?];
-        let dropped = make_room(&existing, now, is_workspace(cluster))?;
-        ops.extend(dropped.into_iter().map(|serial| Key::Certificate { cluster, serial }.delete()));
+        let dropped = if account.is_some() || is_limited_in_root(&record) {
+            make_room(&existing, now, is_workspace(cluster))?
+        } else {
+            existing.iter().filter(|other| other.not_after < now).map(|other| other.serial.as_str()).collect()
+        };
+        // This limits the size of the transaction. Later certificates delete the other expired records.
+        let dropped = dropped.into_iter().rev().take(MAX_RECORDS);
+        ops.extend(dropped.map(|serial| Key::Certificate { cluster, serial }.delete()));
         for _ in 0..MAX_UPDATE_ATTEMPTS {
-            let entry = storage.tenancy_entry(Key::Account { account }).await?.ok_or_else(not_found)?;
-            if decode::<Account>(&entry)?.denied {
-                return Err(account_denied());
+            let mut conditions = Vec::new();
+            if let Some(account) = account {
+                let entry = storage.tenancy_entry(Key::Account { account }).await?.ok_or_else(not_found)?;
+                if decode::<Account>(&entry)?.denied {
+                    return Err(account_denied());
+                }
+                // A suspension revokes only the certificates that were stored before it. Commit only if the account is
+                // unchanged since the check above, so that a concurrent suspension cannot miss this certificate.
+                conditions.push((entry.key, Condition::ModifiedAt(entry.modified)));
             }
-            // A suspension revokes only the certificates that were stored before it. Commit only if the account is
-            // unchanged since the check above, so that a concurrent suspension cannot miss this certificate.
-            let txn = Txn { conditions: vec![(entry.key, Condition::ModifiedAt(entry.modified))], ops: ops.clone() };
+            let txn = Txn { conditions, ops: ops.clone() };
             if let CommitResult::Done(_) = storage.commit(&cluster_record, txn).await? {
                 return Ok((credential, record));
             }
@@ -140,6 +159,12 @@ impl Accounts {
         storage.commit_detached(&cluster_record, txn, None, Some(Revocation::Certificate(serial))).await?;
         Ok(true)
     }
+}
+
+/// Whether a certificate of a cluster in `root` counts toward [`MAX_RECORDS`]. The label of a member's or a token's
+/// certificate has several words, and that of an owner's is the ID of a session.
+fn is_limited_in_root(record: &CertificateRecord) -> bool {
+    record.no_expiry || record.issued_by.contains(' ')
 }
 
 /// Returns the serial number and the expiry of a certificate.

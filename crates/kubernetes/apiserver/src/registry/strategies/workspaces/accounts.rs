@@ -8,12 +8,16 @@ use crate::registry::{Transaction, WriteContext};
 use crate::request::ROOT_CLUSTER;
 use crate::storage::meta;
 use crate::storage::tenancy::{Account, Key, decode};
-use api::account::{DENIED_ANNOTATION, Denial};
+use api::account::{DENIED_ANNOTATION, Denial, OPERATOR_DID, workspace_name};
 use apimachinery::status::ApiError;
 use serde_json::Value;
 
-/// Rejects the annotations of an account on any other Workspace, where they would have no effect.
+/// Rejects the annotations of an account on any other Workspace, where they would have no effect. Also rejects the one
+/// name that a Workspace with the operator's DID could have.
 pub(super) fn check_annotations(context: &WriteContext<'_>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
+    if context.record.name == ROOT_CLUSTER && meta::field(new, "name") == workspace_name(OPERATOR_DID) {
+        return Err(context.forbidden(new, "this name is reserved for the operator account, whose workspace is root"));
+    }
     if context.record.name == ROOT_CLUSTER && !new["spec"]["mount"].is_object() {
         return Ok(());
     }
