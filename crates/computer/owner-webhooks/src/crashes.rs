@@ -3,7 +3,7 @@
 use super::OwnerWebhooks;
 use super::outbox::{Crash, Notification};
 use api::Cluster;
-use api::account::{account_of, workspace_of};
+use api::account::{ROOT, account_of, workspace_of};
 use controller_runtime::{Change, Informers, Store};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use std::sync::Arc;
@@ -12,11 +12,10 @@ pub(super) fn watch(webhooks: &Arc<OwnerWebhooks>, informers: &Informers) {
     let webhooks = Arc::downgrade(webhooks);
     let clusters = informers.of::<Cluster>().store().clone();
     informers.of::<Pod>().store().on_change(move |change| {
-        if let Some(account) = account_of(&change.key.cluster)
-            && let Some(notification) = describe_crash(change, &clusters)
+        if let Some(notification) = describe_crash(change, &clusters)
             && let Some(webhooks) = webhooks.upgrade()
         {
-            webhooks.notify(account, notification);
+            webhooks.notify(account_of(&change.key.cluster).unwrap_or(ROOT), notification);
         }
     });
 }

@@ -200,7 +200,7 @@ impl OwnerWebhooks {
     }
 
     async fn account_id(&self, account: &Account) -> gateway::Result<String> {
-        let id = self.accounts.get(account.did.as_str()).await?.and_then(|workspace| workspace.spec.cluster);
+        let id = self.accounts.id(account.did.as_str()).await?;
         id.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))
     }
 }

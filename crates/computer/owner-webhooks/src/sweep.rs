@@ -77,8 +77,7 @@ impl Sweep {
     }
 
     async fn is_orphaned(&self, account: &str, record: &Record) -> Result<bool> {
-        let workspace = self.webhooks.accounts.get(record.did.as_str()).await?;
-        Ok(workspace.and_then(|workspace| workspace.spec.cluster).as_deref() != Some(account))
+        Ok(self.webhooks.accounts.id(record.did.as_str()).await?.as_deref() != Some(account))
     }
 
     async fn report_lost_sign_ins(&self, renting: &dyn Renting) {

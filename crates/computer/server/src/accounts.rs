@@ -4,7 +4,7 @@
 //! clusters.
 
 use api::Workspace;
-use api::account::{AccountUsage, MemoryUsage};
+use api::account::{AccountUsage, MemoryUsage, ROOT, Resources};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::registry::Registry;
@@ -37,6 +37,13 @@ impl UsageReader {
         report.usage.volume_bytes =
             volumes::account_bytes(&self.state_dir, account, &clusters).await.map_err(ApiError::internal)?;
         Ok(report)
+    }
+
+    pub(super) async fn read_operator(&self) -> Result<Resources, ApiError> {
+        let clusters = self.registry.account_clusters(ROOT).await?;
+        let volume_bytes =
+            volumes::account_bytes(&self.state_dir, ROOT, &clusters).await.map_err(ApiError::internal)?;
+        Ok(Resources { volume_bytes, ..self.registry.operator_usage().await? })
     }
 
     pub(super) async fn memory(&self, workspace: &Workspace) -> Result<MemoryUsage, ApiError> {

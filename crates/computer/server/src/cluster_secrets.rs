@@ -10,7 +10,7 @@ pub(super) use announcements::Announcements;
 pub(super) use quota::AccountQuota;
 
 use api::Cluster;
-use api::account::{ROOT, workspace_of};
+use api::account::{OPERATOR_DID, ROOT, workspace_of};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::registry::Registry;
@@ -73,6 +73,10 @@ impl ClusterSecrets {
 impl gateway::Secrets for ClusterSecrets {
     async fn call(&self, user: &str, cluster: &Cluster, request: Request) -> gateway::Result<Value> {
         self.run(user, cluster, request).await.map_err(|failure| match failure {
+            // Only the operator sees the cause of an outage.
+            Failure::Vault(error @ Error::Vault(_)) if user == OPERATOR_DID => {
+                gateway::ErrorKind::VaultUnavailable.with(error)
+            }
             Failure::Vault(error) => error.into(),
             Failure::Api(error) => error.into(),
         })

@@ -136,6 +136,7 @@ impl BoundGateway {
             vault: core.storage.vault.clone(),
             usage: UsageReader { registry: server.registry(), state_dir: state_dir.clone() },
             api_origin: origin(&api_url),
+            local_api_origin: server_base::addresses::local_url(core.api.advertised),
             ca_pem: server.key_updates().ca_bundle(),
         });
         let rentals = market.as_ref().map(|market| market.rentals.clone());

@@ -2,7 +2,6 @@
 //! abandoned pushes and applies the retention rules.
 
 use crate::components::Core;
-use api::account::ROOT;
 use async_trait::async_trait;
 use gateway::{Account, ErrorKind, Registries};
 use image_registry::workloads::{own_image_name, pinned_name};
@@ -69,12 +68,8 @@ impl AccountRegistries {
 #[async_trait]
 impl Registries for AccountRegistries {
     async fn open(&self, account: &Account) -> gateway::Result<Registry> {
-        let id = if account.did.is_operator() {
-            ROOT.to_owned()
-        } else {
-            let id = self.accounts.get(account.did.as_str()).await?.and_then(|workspace| workspace.spec.cluster);
-            id.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))?
-        };
+        let id = self.accounts.id(account.did.as_str()).await?;
+        let id = id.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))?;
         self.inventory
             .require_mounted()
             .await

@@ -15,8 +15,10 @@ use apiserver::registry::Registry;
 use controller_runtime::{Client, Informers, Patch};
 use futures_util::{StreamExt as _, stream};
 use owner_webhooks::{Notification, OwnerWebhooks};
+use replicas::Shard;
 use runtime::{BackoffOptions, BoxError, TaskPolicy, TaskSet, error_chain};
 use serde_json::json;
+use server_base::ownership::Ownership;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,6 +37,7 @@ const NODE_TIME_INTERVALS: u32 = 20;
 struct Recorder {
     registry: Registry,
     root: Client,
+    ownership: Ownership,
     state_dir: PathBuf,
     interval: Duration,
     schedule: Schedule,
@@ -49,6 +52,7 @@ pub(crate) fn start(core: &Core, informers: &Informers, webhooks: Arc<OwnerWebho
         traffic: TrafficRecorder::new(registry.clone(), core.api.tunnels.clone(), informers),
         registry,
         root: core.api.client.cluster(ROOT),
+        ownership: core.peers.ownership.clone(),
         state_dir: core.config.state_dir.clone(),
         interval: core.config.usage.interval,
         schedule: Schedule::new(informers),
@@ -72,6 +76,7 @@ impl Recorder {
     async fn run(&self) {
         let mut ticks = tokio::time::interval(self.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut periodic_passes: u32 = 0;
         loop {
             let is_periodic = tokio::select! {
                 biased;
@@ -82,9 +87,25 @@ impl Recorder {
                 self.schedule.add(self.traffic.record().await, Check::Limits);
                 self.schedule.add(self.registry.active_accounts(), Check::Storage);
                 self.schedule.add_periodic();
+                periodic_passes = periodic_passes.wrapping_add(1);
+                // The operator account has no limits to enforce and can have thousands of clusters, so it waits longer.
+                if periodic_passes.is_multiple_of(NODE_TIME_INTERVALS) {
+                    self.check_operator_account().await;
+                }
             }
             self.check_due_accounts().await;
             tokio::time::sleep(PASS_PAUSE).await;
+        }
+    }
+
+    async fn check_operator_account(&self) {
+        if !self.ownership.owns(Shard::ROOT) || !self.schedule.take_operator() {
+            return;
+        }
+        let node_time = self.record_node_time(ROOT).await;
+        if let Err(error) = self.measure_storage(ROOT, Check::Storage).await.and(node_time) {
+            tracing::warn!(error = error_chain(&*error), "cannot measure the usage of the operator account; retrying");
+            self.schedule.add_operator();
         }
     }
 
@@ -114,13 +135,17 @@ impl Recorder {
         let Some(workspace) = self.schedule.workspace(account) else { return Ok(()) };
         // A failure of one part must not prevent the others.
         let limits = self.apply_limits(account, &workspace).await;
-        let before = jiff::Timestamp::now().saturating_sub(self.interval.saturating_mul(NODE_TIME_INTERVALS))?;
-        let node_time = self.registry.record_node_time(account, before).await;
+        let node_time = self.record_node_time(account).await;
         if check >= Check::Storage {
             self.measure_storage(account, check).await?;
         }
         node_time?;
         limits
+    }
+
+    async fn record_node_time(&self, account: &str) -> Result<(), BoxError> {
+        let before = jiff::Timestamp::now().saturating_sub(self.interval.saturating_mul(NODE_TIME_INTERVALS))?;
+        Ok(self.registry.record_node_time(account, before).await?)
     }
 
     async fn measure_storage(&self, account: &str, check: Check) -> Result<(), BoxError> {

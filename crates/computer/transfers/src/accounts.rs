@@ -7,7 +7,8 @@ use api::Cluster;
 use async_trait::async_trait;
 use backup::stream::StreamReader;
 use gateway::{
-    Account, Archive, ClusterBackup, CopyOptions, ErrorKind, RestoreRequest, RestoredCluster, Result, SpecFilter,
+    Account, Archive, BackupScope, ClusterBackup, CopyOptions, ErrorKind, RestoreRequest, RestoredCluster, Result,
+    SpecFilter,
 };
 use jiff::Timestamp;
 
@@ -38,9 +39,17 @@ impl gateway::Transfers for Transfers {
         self.repository.is_some()
     }
 
-    async fn list_backups(&self, account: &Account, cluster: Option<&str>) -> Result<Vec<ClusterBackup>> {
-        let workspace = self.account_id(account).await?;
-        Ok(self.cluster_backups(Requester::Owner, Selection { workspace: Some(&workspace), name: cluster }).await?)
+    async fn list_backups(&self, scope: BackupScope<'_>, cluster: Option<&str>) -> Result<Vec<ClusterBackup>> {
+        let workspace = self.source_workspace(scope).await?;
+        Ok(self.cluster_backups(requester(scope), Selection { workspace: Some(&workspace), name: cluster }).await?)
+    }
+
+    async fn list_all_backups(&self, cluster: Option<&str>, only_deleted: bool) -> Result<Vec<ClusterBackup>> {
+        let selection = Selection { workspace: None, name: cluster };
+        if only_deleted {
+            return Ok(Transfers::list_deleted(self, selection).await?);
+        }
+        Ok(self.cluster_backups(Requester::Operator, selection).await?)
     }
 
     async fn list_deleted(&self, account: &Account, cluster: Option<&str>) -> Result<Vec<ClusterBackup>> {
@@ -56,33 +65,49 @@ impl gateway::Transfers for Transfers {
         Ok(Transfers::revoke_in_deleted(self, &self.account_id(account).await?, author, cluster).await?)
     }
 
-    async fn find_moment(&self, account: &Account, cluster: &str, time: Timestamp) -> Result<ClusterBackup> {
-        Ok(self.cluster_at(Requester::Owner, &self.account_id(account).await?, cluster, time).await?)
+    async fn find_moment(&self, scope: BackupScope<'_>, cluster: &str, time: Timestamp) -> Result<ClusterBackup> {
+        Ok(self.cluster_at(requester(scope), &self.source_workspace(scope).await?, cluster, time).await?)
     }
 
-    async fn restore(&self, account: &Account, request: RestoreRequest, filter: SpecFilter) -> Result<Cluster> {
-        Ok(Transfers::restore(self, self.owner_restore(account, request, filter).await?).await?)
+    async fn restore(&self, scope: BackupScope<'_>, request: RestoreRequest, filter: SpecFilter) -> Result<Cluster> {
+        Ok(Transfers::restore(self, self.plan_restore(scope, request, filter).await?).await?)
     }
 
     async fn restore_in_place(
         &self,
-        account: &Account,
+        scope: BackupScope<'_>,
         request: RestoreRequest,
         filter: SpecFilter,
     ) -> Result<RestoredCluster> {
-        Ok(Transfers::restore_in_place(self, self.owner_restore(account, request, filter).await?).await?)
+        Ok(Transfers::restore_in_place(self, self.plan_restore(scope, request, filter).await?).await?)
     }
 }
 
+fn requester(scope: BackupScope<'_>) -> Requester {
+    if scope.is_for_operator { Requester::Operator } else { Requester::Owner }
+}
+
 impl Transfers {
-    async fn owner_restore(&self, account: &Account, request: RestoreRequest, filter: SpecFilter) -> Result<Restore> {
-        let workspace = self.account_id(account).await?;
-        let source_workspace = workspace.clone();
-        Ok(Restore { requester: Requester::Owner, source_workspace, workspace, request, filter })
+    async fn plan_restore(
+        &self,
+        scope: BackupScope<'_>,
+        request: RestoreRequest,
+        filter: SpecFilter,
+    ) -> Result<Restore> {
+        let workspace = self.account_id(scope.account).await?;
+        let source_workspace = self.source_workspace(scope).await?;
+        Ok(Restore { requester: requester(scope), source_workspace, workspace, request, filter })
+    }
+
+    async fn source_workspace(&self, scope: BackupScope<'_>) -> Result<String> {
+        match scope.source_workspace {
+            Some(workspace) => Ok(workspace.to_owned()),
+            None => self.account_id(scope.account).await,
+        }
     }
 
     async fn account_id(&self, account: &Account) -> Result<String> {
-        let id = self.accounts.get(account.did.as_str()).await?.and_then(|workspace| workspace.spec.cluster);
+        let id = self.accounts.id(account.did.as_str()).await?;
         id.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))
     }
 }

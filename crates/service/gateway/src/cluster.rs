@@ -200,11 +200,14 @@ impl Caller {
             None => self.gateway.control_plane.owner_client(&self.account, cluster),
         };
         let client = client.charged_to(&self.budget);
+        if self.is_operator_account_sign_in() {
+            return client;
+        }
         client.with_limits(ClientOptions { max_response_bytes: MAX_RESPONSE_BYTES, ..*client.options() })
     }
 
     pub(crate) fn server_url(&self, cluster: &Cluster) -> String {
-        self.gateway.control_plane.server_url(&self.account, name_of(cluster))
+        self.gateway.control_plane.server_url(&self.account, cluster, self.api_address())
     }
 
     /// Returns the fields that `listClusters` and `subscribeClusters` share.

@@ -48,10 +48,10 @@ pub trait ControlPlane: AccountDirectory {
     /// Lists the DIDs of all accounts.
     async fn account_dids(&self) -> Result<Vec<Did>>;
 
-    /// Returns an account's limits and usage.
+    /// Returns an account's limits and usage. The operator account has no limits, whatever the result says.
     async fn usage(&self, account: &Account) -> Result<AccountUsage>;
 
-    /// Returns an account's memory budget and its use, unless the account is gone.
+    /// Returns an account's memory budget and its use, unless the account is gone or is the operator's.
     async fn memory(&self, account: &Account) -> Result<Option<MemoryUsage>>;
 
     /// Returns an account's node time, storage and traffic in a month.
@@ -64,6 +64,7 @@ pub trait ControlPlane: AccountDirectory {
     async fn call_budget(&self, account: &Account) -> Result<CallBudget>;
 
     /// Atomically denies the account and revokes its certificates. [`Denial::User`] never replaces another reason.
+    /// The operator account only loses its certificates.
     async fn deny(&self, did: &Did, reason: Denial) -> Result<()>;
 
     /// Removes the deny record if its reason is [`Denial::User`]. Certificates stay revoked.
@@ -78,8 +79,8 @@ pub trait ControlPlane: AccountDirectory {
     /// Returns the component that lets members use clusters.
     fn member_access(&self) -> Arc<dyn crate::MemberAccess>;
 
-    /// Returns the public URL of a cluster's Kubernetes API.
-    fn server_url(&self, account: &Account, cluster_name: &str) -> String;
+    /// Returns the URL of a cluster's Kubernetes API.
+    fn server_url(&self, account: &Account, cluster: &Cluster, address: ApiAddress) -> String;
 
     /// Issues a recorded certificate and returns its kubeconfig. Without a `lifetime`, it does not expire.
     async fn issue_kubeconfig(
@@ -88,6 +89,7 @@ pub trait ControlPlane: AccountDirectory {
         cluster: &Cluster,
         lifetime: Option<Duration>,
         issued_by: &str,
+        address: ApiAddress,
     ) -> Result<(Secret, CertificateRecord)>;
 
     /// Issues a recorded certificate for the account's workspace and those below it, and returns its kubeconfig.
@@ -128,6 +130,15 @@ pub trait ControlPlane: AccountDirectory {
 
     /// Adds an account's request to the audit log. It must not block.
     fn audit(&self, action: crate::Action);
+}
+
+/// The address at which a client reaches the Kubernetes API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApiAddress {
+    /// The one for the users of the gateway.
+    Public,
+    /// The one for clients on the server's host, where the public name may not resolve.
+    Local,
 }
 
 /// An account in the control plane.

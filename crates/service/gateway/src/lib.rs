@@ -28,6 +28,7 @@ mod manifest;
 mod members;
 mod methods;
 mod oidc;
+mod operator_account;
 mod operator_info;
 mod options;
 mod output;
@@ -58,8 +59,8 @@ mod webhooks;
 mod websocket;
 
 pub use audit::Action;
-pub use backups::RestoreRequest;
-pub use control_plane::{Account, AccountDirectory, ControlPlane};
+pub use backups::{BackupScope, RestoreRequest};
+pub use control_plane::{Account, AccountDirectory, ApiAddress, ControlPlane};
 pub use error::{CliHint, Error, ErrorKind, Result, StartError};
 pub use gateway_protocol::tokens::session_key_in;
 pub use gateway_protocol::{BackupGap, ClusterBackup, RestoredCluster, registry_hosts, select_account};

@@ -6,7 +6,8 @@
 //! Accounts that are listed as *vouchers* may also invite other users. An invitation (a *vouch*) is a public record on
 //! the inviter's data server (PDS). The gateway fetches that record and briefly caches the result.
 //!
-//! None of this admits a person who signs in through an issuer. Only the rules of that issuer do; see `people`.
+//! None of this admits a person who signs in through an issuer. Only the rules of that issuer do; see `people`. The
+//! operator account is always admitted.
 
 mod holders;
 mod people;
@@ -77,7 +78,7 @@ impl AccessRules {
 
     pub(crate) fn admits_atproto_accounts(&self) -> bool {
         self.policy.anyone
-            || self.listed().any(|listed| !matches!(listed, AtIdentifier::Did(did) if did.is_from_issuer()))
+            || self.listed().any(|listed| !matches!(listed, AtIdentifier::Did(did) if !did.is_atproto_account()))
     }
 
     fn listed(&self) -> impl Iterator<Item = &AtIdentifier> {
@@ -152,6 +153,9 @@ impl PolicyChecker {
         verified_handle: Option<&Handle>,
         level: AccessLevel,
     ) -> Result<()> {
+        if did.is_operator() {
+            return Ok(());
+        }
         if did.is_from_issuer() {
             return self.people.check(did, level).await;
         }
@@ -173,8 +177,12 @@ impl PolicyChecker {
         })
     }
 
-    /// Whether the rules name the account as an operator. `verified_handle` is the one from its last sign-in.
+    /// Whether it is the operator account, or the rules name it as an operator. `verified_handle` is the one from its
+    /// last sign-in.
     pub(crate) async fn is_operator(&self, did: &Did, verified_handle: Option<&Handle>) -> Result<bool> {
+        if did.is_operator() {
+            return Ok(true);
+        }
         for operator in &self.rules().operators {
             let is_match = match operator {
                 AtIdentifier::Did(listed) => listed == did,

@@ -11,7 +11,7 @@ use crate::sessions::Session;
 use crate::{Admission, Error, ErrorKind, Result};
 use api::Cluster;
 use api::access::tickets::{Audience, SIGN_IN_PATH, Subject, Visitor};
-use api::account::{MemberRole, is_account_id, workspace_of};
+use api::account::{MemberRole, ROOT, is_account_id, workspace_of};
 use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
 
@@ -70,7 +70,9 @@ impl Gateway {
         if !session.is_sign_in() {
             let permissions = &session.api.as_ref().ok_or_else(stranger)?.permissions;
             // A token's patterns name only the clusters of the account's top workspace.
-            if *user != owner || !is_account_id(workspace_of(logical_cluster)) {
+            let workspace = workspace_of(logical_cluster);
+            let is_in_top_workspace = workspace == ROOT || is_account_id(workspace);
+            if *user != owner || !is_in_top_workspace {
                 return Err(stranger());
             }
             session.check_visit(permissions, cluster)?;

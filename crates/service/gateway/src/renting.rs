@@ -97,8 +97,14 @@ pub(crate) fn needs_atproto_account(path: &str) -> bool {
         || crate::ssh::is_route(path)
 }
 
-/// Refuses an account that signs in through an issuer, and so has no repository for the market's records.
+/// Refuses an account that has no repository for the market's records.
 pub(crate) fn check_atproto_account(did: &Did) -> Result<()> {
+    if did.is_operator() {
+        return Err(ErrorKind::Forbidden.with(
+            "the compute market, its VMs and SSH keys need an atproto account, which the operator account is not; it can \
+             use local and cloud nodes. To rent, sign in with a handle",
+        ));
+    }
     if did.is_from_issuer() {
         return Err(ErrorKind::Forbidden.with(
             "the compute market, its VMs and SSH keys need an atproto account, but this account signs in through an \
@@ -124,7 +130,7 @@ pub(crate) async fn serve(gateway: &Gateway, renting: &dyn Renting, parts: Parts
 impl<C: AccountDirectory + ?Sized> Gateway<C> {
     /// Revokes the OAuth tokens of an account that has no session, unless it needs them to rent or release VMs.
     pub(crate) async fn revoke_tokens_unless_needed(&self, did: &Did) -> Result<()> {
-        if did.is_from_issuer() {
+        if !did.is_atproto_account() {
             return Ok(());
         }
         match &self.options.renting {
@@ -189,7 +195,7 @@ impl Gateway {
 
     /// Returns the `market` field of `getSession`.
     pub(crate) async fn describe_renting(&self, did: &Did) -> Option<Value> {
-        if did.is_from_issuer() {
+        if !did.is_atproto_account() {
             return None;
         }
         let renting = self.options.renting.as_ref()?;
@@ -203,16 +209,19 @@ impl Gateway {
     }
 
     /// Validates the settings for renting in a merge patch of a Cluster's `spec`, and returns the remaining settings.
+    /// `is_operator` is set for a sign-in of the operator account.
     pub(crate) fn check_renting_settings(
         &self,
         owner: &Did,
+        is_operator: bool,
         mut spec: Map<String, Value>,
     ) -> Result<Map<String, Value>> {
         let renting = self.options.renting.as_ref();
         let cloud = spec.get_mut("nodes").and_then(Value::as_object_mut).and_then(|nodes| nodes.remove("cloud"));
         let cloud: Option<bool> = serde_json::from_value(cloud.unwrap_or_default())
             .map_err(|_| Error::invalid("spec.nodes.cloud must be true or false"))?;
-        let may_use_cloud = self.options.offers_cloud_to_all || self.options.cloud_accounts.contains(owner);
+        let may_use_cloud =
+            is_operator || self.options.offers_cloud_to_all || self.options.cloud_accounts.contains(owner);
         if cloud == Some(true) && !may_use_cloud {
             return Err(Error::invalid(
                 "this gateway offers this account no cloud nodes; choose another node provider, or ask its operator",

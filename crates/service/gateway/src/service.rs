@@ -69,6 +69,8 @@ pub(crate) struct Gateway<C: ?Sized = dyn ControlPlane> {
     pub(crate) subscriptions: Leases<Did>,
     pub(crate) proxy_reads: Leases<Did>,
     pub(crate) terminals: Leases<Did>,
+    /// The copies that the members and tokens of the operator account run.
+    pub(crate) delegated_transfers: Leases<Did>,
     /// The registry requests that run or wait.
     pub(crate) registry_requests: Leases<Did>,
     pub(crate) registry_turns: runtime::KeyedSemaphore<Did>,
@@ -192,6 +194,7 @@ impl<C: AccountDirectory + ?Sized> Gateway<C> {
             subscriptions: Leases::new(),
             proxy_reads: Leases::new(),
             terminals: Leases::new(),
+            delegated_transfers: Leases::new(),
             registry_requests: Leases::new(),
             image_searches: runtime::KeyedSemaphore::new(1),
             registry_turns: runtime::KeyedSemaphore::new(options.limits.registry_requests_per_account),
@@ -256,7 +259,7 @@ impl Gateway {
     }
 
     /// Blocks an account, revokes its certificates and ends its sessions and streams. Its members, invitations and
-    /// tokens are kept, and work again when the block is lifted.
+    /// tokens are kept, and work again when the block is lifted. The operator account is never blocked.
     pub(crate) async fn revoke_account(&self, did: &Did, reason: Denial) -> Result<()> {
         let _lock = self.lock_account(did).await;
         self.control_plane.deny(did, reason).await?;

@@ -8,7 +8,7 @@ use crate::cluster::{ClusterName, Phase, check_not_draining};
 use crate::methods::clusters::{check_spec, public_object};
 use crate::methods::{Call, Input};
 use crate::service::Gateway;
-use crate::{Account, ClusterBackup, Error, ErrorKind, RestoreRequest, RestoredCluster, Result};
+use crate::{Account, BackupScope, ClusterBackup, Error, ErrorKind, RestoreRequest, RestoredCluster, Result};
 use api::Cluster;
 use api::access::AccessMode;
 use api::outbound::Outbound;
@@ -82,7 +82,10 @@ pub trait Transfers: Send + Sync + 'static {
 
     /// Lists the backups of one of the account's present or deleted clusters, newest first. Without `cluster`, lists
     /// the newest backup of each cluster, by name.
-    async fn list_backups(&self, account: &Account, cluster: Option<&str>) -> Result<Vec<ClusterBackup>>;
+    async fn list_backups(&self, scope: BackupScope<'_>, cluster: Option<&str>) -> Result<Vec<ClusterBackup>>;
+
+    /// Like [`Self::list_backups`] or, with `only_deleted`, [`Self::list_deleted`], for the workspaces of all accounts.
+    async fn list_all_backups(&self, cluster: Option<&str>, only_deleted: bool) -> Result<Vec<ClusterBackup>>;
 
     /// Lists the account's deleted clusters that the server keeps, or those with the name `cluster`, newest first.
     async fn list_deleted(&self, account: &Account, cluster: Option<&str>) -> Result<Vec<ClusterBackup>>;
@@ -95,16 +98,16 @@ pub trait Transfers: Send + Sync + 'static {
     async fn revoke_in_deleted(&self, account: &Account, author: Option<&str>, cluster: Option<&str>) -> Result<()>;
 
     /// Returns the last moment of the continuous backup that has one of the account's clusters and no write after `time`.
-    async fn find_moment(&self, account: &Account, cluster: &str, time: jiff::Timestamp) -> Result<ClusterBackup>;
+    async fn find_moment(&self, scope: BackupScope<'_>, cluster: &str, time: jiff::Timestamp) -> Result<ClusterBackup>;
 
     /// Creates a cluster from a backup of one of the account's clusters.
-    async fn restore(&self, account: &Account, request: RestoreRequest, filter: SpecFilter) -> Result<Cluster>;
+    async fn restore(&self, scope: BackupScope<'_>, request: RestoreRequest, filter: SpecFilter) -> Result<Cluster>;
 
     /// Replaces the content of one of the account's clusters with a backup of it, or creates a deleted cluster again
     /// with its former URLs. `filter` applies only to a deleted cluster, because any other keeps its settings.
     async fn restore_in_place(
         &self,
-        account: &Account,
+        scope: BackupScope<'_>,
         request: RestoreRequest,
         filter: SpecFilter,
     ) -> Result<RestoredCluster>;
@@ -121,6 +124,15 @@ pub(crate) fn transfers(gateway: &Gateway) -> Result<Arc<dyn Transfers>> {
     gateway.options.transfers.clone().ok_or_else(missing)
 }
 
+impl Caller {
+    /// Creates the cluster `name` as a copy of `source`, which the caller may read.
+    pub(crate) async fn fork(&self, source: &Cluster, name: &str, options: CopyOptions) -> Result<Cluster> {
+        self.check_inherited_node_size(source)?;
+        let _permit = self.admit_transfer()?;
+        transfers(&self.gateway)?.fork(source, name, options).await
+    }
+}
+
 /// `forkCluster`.
 pub(crate) async fn fork(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
@@ -133,7 +145,7 @@ pub(crate) async fn fork(Call { caller, input }: Call) -> Result<Value> {
     let source = caller.cluster(&source).await?;
     check_not_draining(&source)?;
     caller.check_openings(&source, options.access, options.isolation())?;
-    let fork = transfers(&caller.gateway)?.fork(&source, &name, options).await?;
+    let fork = caller.fork(&source, &name, options).await?;
     Ok(output(&caller, fork))
 }
 
@@ -143,7 +155,12 @@ pub(crate) async fn export(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&
     let name = Input::query(parts).cluster_name()?;
     let cluster = caller.cluster(&name).await?;
     check_not_draining(&cluster)?;
+    let permit = caller.admit_transfer()?;
     let archive = transfers(gateway)?.export(&cluster).await?;
+    let hold_permit = move |_: &io::Result<Bytes>| {
+        let _permit = &permit;
+    };
+    let archive = archive.inspect(hold_permit).boxed();
     tracing::info!(did = %caller.account.did, cluster = &*name, "exporting a cluster");
     let disposition = format!("attachment; filename=\"{}.cluster\"", &*name);
     let headers = [(header::CONTENT_TYPE, "application/octet-stream"), (header::CONTENT_DISPOSITION, &disposition)];
@@ -163,6 +180,7 @@ pub(crate) async fn import(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&
     let Import { name, default_settings } = Input::query(parts).parse()?;
     let options: CopyOptions = Input::query(parts).parse()?;
     let filter = spec_filter(&caller, default_settings, "archive", "import");
+    let _permit = caller.admit_transfer()?;
     let archive = until_access_ends(body.into_data_stream().map_err(io::Error::other).boxed(), caller.clone());
     let cluster = transfers(gateway)?.import(&caller.account, &name, options, filter, archive).await?;
     Ok(Json(output(&caller, cluster)).into_response())
@@ -177,9 +195,13 @@ pub(crate) fn spec_filter(
 ) -> SpecFilter {
     let gateway = caller.gateway.clone();
     let owner = caller.account.did.clone();
+    let keeps_any_settings = caller.is_operator_account_sign_in();
     Box::new(move |spec: Map<String, Value>| {
         if default_settings {
             return Ok(Map::new());
+        }
+        if keeps_any_settings {
+            return Ok(spec);
         }
         let explain = |error: Error| {
             format!("the {origin}'s settings are not allowed here: {error}; {verb} it with default settings")
@@ -192,9 +214,17 @@ pub(crate) fn output(caller: &Caller, cluster: Cluster) -> Value {
     json!({"phase": Phase::of(&cluster), "cluster": public_object(caller, cluster)})
 }
 
-/// Makes a stream fail when the caller signs out or is blocked, or the stream reaches its maximum duration.
+/// Makes a stream fail when the caller signs out or is blocked, or the stream reaches its maximum duration. The
+/// operator's have none.
 pub(crate) fn until_access_ends(mut archive: Archive, caller: Arc<Caller>) -> Archive {
-    let mut ended = Some(async move { caller.wait_for_access_end().await }.boxed());
+    let wait_for_end = async move {
+        if caller.is_operator_account_sign_in() {
+            caller.wait_for_shell_end().await
+        } else {
+            caller.wait_for_access_end().await
+        }
+    };
+    let mut ended = Some(wait_for_end.boxed());
     let poll = move |context: &mut std::task::Context<'_>| match ended.as_mut().map(|ended| ended.poll_unpin(context)) {
         None => Poll::Ready(None),
         Some(Poll::Pending) => archive.poll_next_unpin(context),

@@ -1,20 +1,23 @@
 //! Implements the gateway's control plane with the API server in this process.
 //!
 //! The gateway is the public API for users. Each account is stored as a Workspace object and identified by its owner's
-//! DID (AT Protocol user ID). To *deny* an account is to block it.
+//! DID (AT Protocol user ID). To *deny* an account is to block it. The operator account has no Workspace, and
+//! [`apiserver::Accounts`] maps it to `root`.
 
 use crate::accounts::UsageReader;
 use api::access::PRIVATE_PREVIEWS_ANNOTATION;
 use api::access::tickets::Key;
 use api::account::{
     AccountUsage, CertificateRecord, Denial, LimitStatus, MemberRole, MemoryUsage, Month, MonthlyUsage, NodeHistory,
-    SUSPENDED_AT_ANNOTATION, cluster_path, workspace_name, workspace_path,
+    ROOT, Resources, SUSPENDED_AT_ANNOTATION, workspace_name,
 };
 use api::{Cluster, Workspace};
+use apiserver::Accounts;
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
 use controller_runtime::{CallBudget, Client, Patch, Transport};
-use gateway::{Account, AccountDirectory, ControlPlane, ErrorKind, MemberAccess, Result};
+use gateway::{Account, AccountDirectory, ApiAddress, ControlPlane, ErrorKind, MemberAccess, Result};
+use k8s_openapi::api::core::v1::Namespace;
 use serde_json::json;
 use server_base::accounts::OwnedAccounts;
 use server_base::kubeconfig;
@@ -22,22 +25,45 @@ use std::sync::Arc;
 use std::time::Duration;
 use vault::Vault;
 
+/// The Namespace in `root` with the annotations that another account has on its Workspace.
+const OPERATOR_SETTINGS_NAMESPACE: &str = "default";
+
 pub(super) struct LocalControlPlane {
     pub(super) server: apiserver::Server,
-    pub(super) accounts: apiserver::Accounts,
+    pub(super) accounts: Accounts,
     pub(super) owned_accounts: OwnedAccounts,
     pub(super) root: Client,
     pub(super) vault: Arc<dyn Vault>,
     pub(super) usage: UsageReader,
     pub(super) api_origin: String,
+    /// The origin of the Kubernetes API for the clients on this host.
+    pub(super) local_api_origin: String,
     pub(super) ca_pem: tokio::sync::watch::Receiver<String>,
 }
 
 impl LocalControlPlane {
     /// The name of the logical cluster of the account's workspace.
     async fn account_id(&self, account: &Account) -> Result<String> {
-        let id = self.accounts.get(account.did.as_str()).await?.and_then(|workspace| workspace.spec.cluster);
+        let id = self.accounts.id(account.did.as_str()).await?;
         id.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))
+    }
+
+    fn origin(&self, address: ApiAddress) -> &str {
+        match address {
+            ApiAddress::Public => &self.api_origin,
+            ApiAddress::Local => &self.local_api_origin,
+        }
+    }
+}
+
+/// It is never suspended or created again, so its epoch is constant.
+fn operator_account() -> Account {
+    Account {
+        did: Did::operator(),
+        handle: None,
+        uid: ROOT.to_owned(),
+        session_epoch: ROOT.to_owned(),
+        deleting: false,
     }
 }
 
@@ -63,6 +89,9 @@ fn logical_cluster(cluster: &Cluster) -> &str {
 #[async_trait]
 impl AccountDirectory for LocalControlPlane {
     async fn account(&self, did: &Did) -> Result<Option<Account>> {
+        if did.is_operator() {
+            return Ok(Some(operator_account()));
+        }
         Ok(self.accounts.get(did.as_str()).await?.map(|workspace| to_account(did, &workspace)))
     }
 
@@ -71,6 +100,9 @@ impl AccountDirectory for LocalControlPlane {
     }
 
     async fn denial(&self, did: &Did) -> Result<Option<Denial>> {
+        if did.is_operator() {
+            return Ok(None);
+        }
         Ok(self.accounts.denial(did.as_str()).await?)
     }
 
@@ -105,6 +137,9 @@ impl ControlPlane for LocalControlPlane {
     }
 
     async fn usage(&self, account: &Account) -> Result<AccountUsage> {
+        if account.did.is_operator() {
+            return Ok(AccountUsage { limits: Resources::default(), usage: self.usage.read_operator().await? });
+        }
         let workspace = self.accounts.get(account.did.as_str()).await?;
         Ok(self.usage.read(&workspace.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))?).await?)
     }
@@ -153,8 +188,8 @@ impl ControlPlane for LocalControlPlane {
         Arc::new(members)
     }
 
-    fn server_url(&self, account: &Account, cluster_name: &str) -> String {
-        format!("{}/clusters/{}", self.api_origin, cluster_path(&workspace_name(account.did.as_str()), cluster_name))
+    fn server_url(&self, account: &Account, cluster: &Cluster, address: ApiAddress) -> String {
+        format!("{}/clusters/{}", self.origin(address), Accounts::cluster_path(account.did.as_str(), cluster))
     }
 
     async fn issue_kubeconfig(
@@ -163,11 +198,13 @@ impl ControlPlane for LocalControlPlane {
         cluster: &Cluster,
         lifetime: Option<Duration>,
         issued_by: &str,
+        address: ApiAddress,
     ) -> Result<(Secret, CertificateRecord)> {
         let (did, name) = (account.did.as_str(), cluster.metadata.name.as_deref().unwrap_or_default());
         let (credential, record) =
             self.accounts.issue_certificate(logical_cluster(cluster), did, lifetime, issued_by).await?;
-        let text = kubeconfig::render(name, &self.api_origin, &self.ca_pem.borrow(), did, &credential);
+        let user = Accounts::owner_name(did);
+        let text = kubeconfig::render(name, self.origin(address), &self.ca_pem.borrow(), user, &credential);
         Ok((Secret::new(text), record))
     }
 
@@ -179,7 +216,7 @@ impl ControlPlane for LocalControlPlane {
     ) -> Result<(Secret, CertificateRecord)> {
         let (did, id) = (account.did.as_str(), self.account_id(account).await?);
         let (credential, record) = self.accounts.issue_certificate(&id, did, Some(lifetime), issued_by).await?;
-        let url = format!("{}/clusters/{}", self.api_origin, workspace_path(&workspace_name(did)));
+        let url = format!("{}/clusters/{}", self.api_origin, Accounts::workspace_path(did));
         Ok((Secret::new(kubeconfig::render("workspace", &url, &self.ca_pem.borrow(), did, &credential)), record))
     }
 
@@ -221,15 +258,23 @@ impl ControlPlane for LocalControlPlane {
     }
 
     async fn requires_private_previews(&self, account: &Account) -> Result<bool> {
-        let workspace = self.accounts.get(account.did.as_str()).await?;
-        let annotations = workspace.and_then(|workspace| workspace.metadata.annotations).unwrap_or_default();
+        let metadata = if account.did.is_operator() {
+            self.root.get::<Namespace>("", OPERATOR_SETTINGS_NAMESPACE).await?.map(|namespace| namespace.metadata)
+        } else {
+            self.accounts.get(account.did.as_str()).await?.map(|workspace| workspace.metadata)
+        };
+        let annotations = metadata.and_then(|metadata| metadata.annotations).unwrap_or_default();
         Ok(annotations.get(PRIVATE_PREVIEWS_ANNOTATION).is_some_and(|value| value == "true"))
     }
 
     async fn require_private_previews(&self, account: &Account, is_required: bool) -> Result<()> {
         let value = is_required.then_some("true");
         let patch = Patch::Merge(json!({"metadata": {"annotations": {PRIVATE_PREVIEWS_ANNOTATION: value}}}));
-        self.root.patch::<Workspace>("", &workspace_name(account.did.as_str()), &patch).await?;
+        if account.did.is_operator() {
+            self.root.patch::<Namespace>("", OPERATOR_SETTINGS_NAMESPACE, &patch).await?;
+        } else {
+            self.root.patch::<Workspace>("", &workspace_name(account.did.as_str()), &patch).await?;
+        }
         Ok(())
     }
 
@@ -239,7 +284,7 @@ impl ControlPlane for LocalControlPlane {
 }
 
 struct Members {
-    accounts: apiserver::Accounts,
+    accounts: Accounts,
     api_origin: String,
     ca_pem: tokio::sync::watch::Receiver<String>,
 }

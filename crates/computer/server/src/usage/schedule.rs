@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
 const ACCOUNT_INDEX: &str = "usage.account";
@@ -29,6 +30,8 @@ pub(super) enum Check {
 struct Due {
     accounts: Mutex<BTreeMap<String, Check>>,
     changed: Notify,
+    /// Whether the operator account has had no node and no deletion since its last measurement.
+    is_operator_measured: AtomicBool,
 }
 
 impl Due {
@@ -69,10 +72,12 @@ impl Schedule {
         });
         let for_clusters = due.clone();
         informers.of::<Cluster>().store().on_change(move |change| {
-            if change.after.is_none()
-                && let Some(account) = owning_account(&change.key.cluster)
-            {
-                for_clusters.add_now(account, Check::Storage);
+            if change.after.is_some() {
+                return;
+            }
+            match owning_account(&change.key.cluster) {
+                Some(account) => for_clusters.add_now(account, Check::Storage),
+                None => for_clusters.is_operator_measured.store(false, Ordering::Relaxed),
             }
         });
         let claims = informers.of().store().clone();
@@ -93,14 +98,19 @@ impl Schedule {
     /// Adds the accounts that have nodes, those whose state a new month can end, and those whose daily time has come.
     pub(super) fn add_periodic(&self) {
         for (key, claim) in self.claims.all() {
-            if !claim.is_suspended()
-                && let Some(account) = owning_account(&key.cluster)
-            {
-                self.due.add(account.to_owned(), Check::Limits);
+            if claim.is_suspended() {
+                continue;
+            }
+            match owning_account(&key.cluster) {
+                Some(account) => self.due.add(account.to_owned(), Check::Limits),
+                None => self.add_operator(),
             }
         }
         let now = Timestamp::now().as_second();
         let elapsed = std::mem::replace(&mut *self.last_pass.lock(), now)..now;
+        if has_daily_time_in(ROOT, &elapsed) {
+            self.add_operator();
+        }
         for workspace in self.workspaces.in_cluster(ROOT) {
             let Some(account) = &workspace.spec.cluster else { continue };
             if has_daily_time_in(account, &elapsed) {
@@ -110,6 +120,15 @@ impl Schedule {
                 self.due.add(account.clone(), Check::Limits);
             }
         }
+    }
+
+    pub(super) fn add_operator(&self) {
+        self.due.is_operator_measured.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns whether the operator account is due, and marks it as measured.
+    pub(super) fn take_operator(&self) -> bool {
+        !self.due.is_operator_measured.swap(true, Ordering::Relaxed)
     }
 
     pub(super) fn take_due(&self) -> BTreeMap<String, Check> {

@@ -4,11 +4,11 @@
 
 use super::CONCURRENT_ACCOUNTS;
 use api::Cluster;
-use api::account::{Traffic, account_of};
+use api::account::{ROOT, Traffic, account_of};
 use apimachinery::status::ApiError;
 use apiserver::registry::Registry;
 use apiserver::streams::TunnelHub;
-use controller_runtime::Informers;
+use controller_runtime::{Informers, Store};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -24,6 +24,7 @@ type AccountTraffic = BTreeMap<String, Traffic>;
 pub(super) struct TrafficRecorder {
     registry: Registry,
     tunnels: Arc<TunnelHub>,
+    clusters: Store<Cluster>,
     /// The traffic whose write has failed, by account ID.
     unrecorded: Mutex<BTreeMap<String, AccountTraffic>>,
     /// The names of deleted Clusters and the times of their last changes, by logical cluster.
@@ -32,13 +33,13 @@ pub(super) struct TrafficRecorder {
 
 impl TrafficRecorder {
     pub(super) fn new(registry: Registry, tunnels: Arc<TunnelHub>, informers: &Informers) -> Self {
-        let recorder = Self { registry, tunnels, unrecorded: Mutex::default(), deleted: Arc::default() };
+        let clusters = informers.of::<Cluster>().store().clone();
+        let recorder = Self { registry, tunnels, clusters, unrecorded: Mutex::default(), deleted: Arc::default() };
         let deleted = recorder.deleted.clone();
-        informers.of::<Cluster>().store().on_change(move |change| {
+        recorder.clusters.on_change(move |change| {
             let cluster = change.object();
             if cluster.metadata.deletion_timestamp.is_some()
                 && let Some(logical_cluster) = &cluster.status.logical_cluster
-                && account_of(logical_cluster).is_some()
             {
                 deleted.lock().insert(logical_cluster.clone(), (change.key.name.to_string(), Instant::now()));
             }
@@ -50,7 +51,7 @@ impl TrafficRecorder {
     pub(super) async fn record(&self) -> Vec<String> {
         let mut accounts = std::mem::take(&mut *self.unrecorded.lock());
         for (cluster, traffic) in self.tunnels.take_traffic() {
-            let Some(account) = account_of(&cluster) else { continue };
+            let account = account_of(&cluster).unwrap_or(ROOT);
             *accounts.entry(account.to_owned()).or_default().entry(cluster).or_default() += traffic;
         }
         let mut results = stream::iter(accounts)
@@ -77,8 +78,17 @@ impl TrafficRecorder {
         recorded
     }
 
+    /// The operator can have thousands of Clusters, so their names come from the informer.
+    async fn cluster_names(&self, account: &str) -> Result<BTreeMap<String, String>, ApiError> {
+        if account != ROOT {
+            return self.registry.account_cluster_names(account).await;
+        }
+        let names = |cluster: &Arc<Cluster>| cluster.status.logical_cluster.clone().zip(cluster.metadata.name.clone());
+        Ok(self.clusters.in_cluster(ROOT).iter().filter_map(names).collect())
+    }
+
     async fn record_account(&self, account: &str, traffic: &mut AccountTraffic) -> Result<(), ApiError> {
-        let mut names = self.registry.account_cluster_names(account).await?;
+        let mut names = self.cluster_names(account).await?;
         for (cluster, amount) in std::mem::take(traffic) {
             let deleted_name = || self.deleted.lock().get(&cluster).map(|(name, _)| name.clone());
             let name = names.remove(&cluster).or_else(deleted_name).unwrap_or(cluster);

@@ -16,8 +16,7 @@ use serde_json::{Value, json};
 
 /// `getSession`.
 pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
-    let quota = caller.gateway.control_plane.usage(&caller.account).await?;
-    let (limits, usage) = amounts(quota, caller.gateway.control_plane.memory(&caller.account).await?);
+    let (limits, usage) = read_amounts(&caller).await?;
     let is_operator = caller.session.as_ref().is_some_and(Session::is_sign_in)
         && caller.gateway.is_operator(&caller.account.did, caller.account.handle.as_ref()).await;
     let market = caller.gateway.describe_renting(&caller.account.did).await;
@@ -28,7 +27,7 @@ pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
         deleted_clusters = transfers.list_deleted(&caller.account, None).await.map_or(0, |listed| listed.len());
     }
     let expires_at = caller.session_end().await?;
-    let ssh = if caller.account.did.is_from_issuer() { None } else { caller.gateway.options.ssh.as_ref() };
+    let ssh = if caller.account.did.is_atproto_account() { caller.gateway.options.ssh.as_ref() } else { None };
     Ok(omit_nulls(json!({
         "did": caller.account.did,
         "handle": caller.account.handle,
@@ -60,11 +59,20 @@ pub(crate) async fn get_usage(Call { caller, input }: Call) -> Result<Value> {
     }
     // `getSession` describes only the caller's own account.
     if caller.member.is_some() {
-        let quota = control_plane.usage(&caller.account).await?;
-        let (limits, usage) = amounts(quota, control_plane.memory(&caller.account).await?);
+        let (limits, usage) = read_amounts(&caller).await?;
         output["quota"] = json!({"limits": limits, "usage": usage});
     }
     Ok(output)
+}
+
+async fn read_amounts(caller: &Caller) -> Result<(Value, Value)> {
+    let control_plane = &caller.gateway.control_plane;
+    let quota = control_plane.usage(&caller.account).await?;
+    if caller.account.did.is_operator() {
+        let Resources { clusters, nodes, volume_bytes, .. } = quota.usage;
+        return Ok((json!({}), json!({"clusters": clusters, "nodes": nodes, "volumeBytes": volume_bytes})));
+    }
+    Ok(amounts(quota, control_plane.memory(&caller.account).await?))
 }
 
 /// Returns an account's limits and its usage.
@@ -130,7 +138,7 @@ async fn end_sessions(caller: &Caller, sessions: &[Session]) -> Result<Value> {
 
 /// `revokeIdentity`: revokes all of the caller's sessions and kubeconfigs, and blocks the account until they sign in
 /// again in a browser. Its members and tokens then work again. `name` only selects the cluster that the response
-/// lists.
+/// lists. The operator account is not blocked.
 pub(crate) async fn revoke_identity(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
     struct Revocation {

@@ -16,7 +16,10 @@ use serde_json::{Value, json};
 pub(crate) async fn revoke_all(Call { caller, .. }: Call) -> Result<Value> {
     let (gateway, did) = (&caller.gateway, &caller.account.did);
     // The denial is first, so that the thief can create nothing more.
-    {
+    if did.is_operator() {
+        // This account is never denied. The operator can repeat the call on the server's host without a session.
+        gateway.revoke_account(did, Denial::User).await?;
+    } else {
         let _lock = gateway.lock_account(did).await;
         gateway.control_plane.deny(did, Denial::User).await?;
     }
@@ -73,7 +76,10 @@ async fn revoke_in_own_account(caller: &Caller, report: &mut Report) -> Result<(
 /// The keys are in the user's repository, whose outage must not block the sign-out.
 async fn remove_ssh_keys(caller: &Caller, report: &mut Report) {
     let (gateway, did) = (&caller.gateway, &caller.account.did);
-    let Some(ssh) = gateway.options.ssh.as_ref().filter(|_| !did.is_from_issuer()) else { return };
+    let Some(ssh) = &gateway.options.ssh else { return };
+    if !did.is_atproto_account() {
+        return;
+    }
     let keys = match ssh.keys(did).await {
         Ok(keys) => keys,
         Err(error) => {

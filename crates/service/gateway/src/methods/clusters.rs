@@ -10,14 +10,20 @@ use super::{Call, datetime, kubeconfigs};
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, Phase, check_not_draining, name_of, not_found};
 use crate::permissions::Action;
+use crate::permissions::test_clusters::TOKEN_ISSUER_PREFIX;
 use crate::service::Gateway;
-use crate::{AccessRules, Error, Result};
+use crate::{Error, Result};
 use api::Cluster;
+use api::account::CertificateRecord;
 use atproto::Did;
 use controller_runtime::{DeleteOptions, Patch};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+
+const MAX_NUMBER: u32 = i32::MAX.cast_unsigned();
+const NO_CLOUD_WARNING: &str = "this server has no cloud account, so the cluster gets no node; choose another node \
+    provider, or run `serve` with --cloud";
 
 /// `createCluster`.
 pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
@@ -77,7 +83,14 @@ pub(crate) async fn delete(Call { caller, input }: Call) -> Result<Value> {
     if caller.permissions().is_some_and(|permissions| !permissions.allows(Action::Delete)) {
         caller.check_test_cluster(&cluster)?;
     }
-    kubeconfigs::revoke_all(&caller, &cluster, None).await?;
+    if caller.account.did.is_operator() {
+        // The operator's own certificates end with the cluster, whose API serves them until then.
+        for prefix in [CertificateRecord::MEMBER_PREFIX, TOKEN_ISSUER_PREFIX] {
+            caller.gateway.revoke_issued(&cluster, prefix).await?;
+        }
+    } else {
+        kubeconfigs::revoke_all(&caller, &cluster, None).await?;
+    }
     let options = DeleteOptions::of_uid(cluster.metadata.uid.unwrap_or_default());
     match caller.workspace().delete::<Cluster>("", &name, &options).await {
         Err(error) if !error.is_not_found() => Err(error.into()),
@@ -121,10 +134,29 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
     }
     let Update { name, mut spec } = input.parse()?;
     split_exempt_paths(&mut spec);
-    check_spec(&caller.gateway, &caller.account.did, &spec)?;
+    check_caller_spec(&caller, &spec)?;
     check_not_draining(&caller.cluster(&name).await?)?;
     let cluster = patch_spec(&caller, &name, spec.into()).await?;
-    Ok(json!({"phase": Phase::of(&cluster), "cluster": public_object(&caller, cluster)}))
+    Ok(output_with_warnings(&caller, cluster))
+}
+
+/// Returns the output of a method that has changed a cluster's settings.
+fn output_with_warnings(caller: &Caller, cluster: Cluster) -> Value {
+    let lacks_cloud = cluster.uses_cloud() && caller.gateway.options.agent_downloads.is_none();
+    let mut output = crate::transfers::output(caller, cluster);
+    if lacks_cloud {
+        output["warnings"] = json!([NO_CLOUD_WARNING]);
+    }
+    output
+}
+
+/// Checks that the caller may choose these settings. The operator may choose any size, and the cloud.
+fn check_caller_spec(caller: &Caller, spec: &Map<String, Value>) -> Result<()> {
+    if !caller.is_operator_account_sign_in() {
+        return check_spec(&caller.gateway, &caller.account.did, spec);
+    }
+    let remaining = caller.gateway.check_renting_settings(&caller.account.did, true, spec.clone())?;
+    check_settings(&remaining, MAX_NUMBER, MAX_NUMBER)
 }
 
 /// An item may be the text of a form's field, with several paths.
@@ -140,11 +172,13 @@ fn split_exempt_paths(spec: &mut Map<String, Value>) {
 
 /// Checks that an account may choose these settings.
 pub(crate) fn check_spec(gateway: &Gateway, owner: &Did, spec: &Map<String, Value>) -> Result<()> {
-    check_settings(&gateway.check_renting_settings(owner, spec.clone())?, &gateway.policy.rules())
+    let rules = gateway.policy.rules();
+    let remaining = gateway.check_renting_settings(owner, false, spec.clone())?;
+    check_settings(&remaining, rules.max_node_cpus, rules.max_node_memory_mib)
 }
 
 /// Allows only known settings, because a privileged client writes the patch. The API server checks the minimums.
-fn check_settings(spec: &Map<String, Value>, rules: &AccessRules) -> Result<()> {
+fn check_settings(spec: &Map<String, Value>, max_cpus: u32, max_memory_mib: u32) -> Result<()> {
     for (section, fields) in spec {
         let Some(fields) = fields.as_object().filter(|_| matches!(section.as_str(), "nodes" | "sleep" | "storage"))
         else {
@@ -152,11 +186,11 @@ fn check_settings(spec: &Map<String, Value>, rules: &AccessRules) -> Result<()> 
         };
         for (field, value) in fields {
             let maximum = match (section.as_str(), field.as_str()) {
-                ("nodes", "cpus") => rules.max_node_cpus,
-                ("nodes", "memoryMiB") => rules.max_node_memory_mib,
+                ("nodes", "cpus") => max_cpus,
+                ("nodes", "memoryMiB") => max_memory_mib,
                 ("nodes", "max" | "podsPerNode" | "holdSeconds" | "diskMiB")
                 | ("sleep", "afterSeconds")
-                | ("storage", "limitMiB") => i32::MAX.cast_unsigned(),
+                | ("storage", "limitMiB") => MAX_NUMBER,
                 // These are not numbers. The API server checks their types and sizes.
                 ("sleep", "mode" | "discardEmptyDirs" | "exemptPaths" | "exemptUserAgents")
                 | ("sleep", "wakeOnWrites" | "wakeSchedule") => continue,

@@ -8,7 +8,7 @@ use crate::auth::Caller;
 use crate::cluster::{ClusterName, check_ready};
 use crate::permissions::Action;
 use crate::registry::{defaults, pinning};
-use crate::transfers::{CopyOptions, transfers};
+use crate::transfers::CopyOptions;
 use crate::{CliHint as _, Error, ErrorKind, Result};
 use api::Cluster;
 use controller_runtime::Client;
@@ -219,7 +219,7 @@ impl<W: Work> Run<'_, W> {
                     outbound: settings.outbound,
                     suspend_cron_jobs: settings.suspend_cron_jobs,
                 };
-                transfers(&caller.gateway)?.fork(source, cluster_name, options).await?
+                caller.fork(source, cluster_name, options).await?
             }
             None => match caller.workspace().create(&settings.new_cluster(cluster_name)).await {
                 // A concurrent call has created it.

@@ -76,7 +76,7 @@ pub(crate) async fn start(AnonymousCall { gateway, address, input }: AnonymousCa
     let user_code = derive_user_code(&device_code);
     let mut url = gateway.site.url("/device");
     url.query_pairs_mut().append_pair("code", &user_code);
-    if let Some(did) = did.as_ref().filter(|did| !did.is_from_issuer()) {
+    if let Some(did) = did.as_ref().filter(|did| did.is_atproto_account()) {
         url.query_pairs_mut().append_pair("handle", handle.as_ref().map_or(did.as_str(), Handle::as_str));
     }
     let login = DeviceLogin {
@@ -105,7 +105,7 @@ async fn find_account(
 ) -> Result<(Option<Did>, Option<Handle>)> {
     let Some(typed) = typed else { return Ok((None, None)) };
     if let Ok(AtIdentifier::Did(did)) = AtIdentifier::from_input(typed)
-        && did.is_from_issuer()
+        && !did.is_atproto_account()
     {
         return Ok((Some(did), None));
     }

@@ -73,6 +73,7 @@ pub(crate) async fn list(Call { caller, .. }: Call) -> Result<Value> {
     // If the account cannot rent, this is the provider of the clusters that choose none.
     let mut default_source_without_sign_in = None;
     if let Some(renting) = &caller.gateway.options.renting
+        && caller.account.did.is_atproto_account()
         && renting.needs_sign_in(&caller.account.did).await
     {
         default_source_without_sign_in = Some(renting.default_source());

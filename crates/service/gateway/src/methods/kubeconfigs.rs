@@ -6,15 +6,18 @@
 mod holders;
 
 use self::holders::Holders;
+use super::operator::root_client;
 use super::{Call, datetime, omit_nulls};
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, check_ready};
 use crate::members::{Member, issuer_prefix};
 use crate::sessions::Session;
 use crate::{CliHint as _, Error, ErrorKind, Result};
-use api::Cluster;
 use api::account::{CertificateRecord, MemberRole};
+use api::kcp::tenancy::is_path;
+use api::{Cluster, Workspace};
 use atproto::Secret;
+use controller_runtime::ApiKind;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,6 +25,7 @@ use std::time::Duration;
 
 const MIN_TTL_SECS: i64 = 60;
 const MAX_TTL_SECS: i64 = 86_400;
+const MAX_OPERATOR_TTL_SECS: i64 = 7 * 86_400;
 const DEFAULT_TTL: Duration = Duration::from_secs(28_800);
 /// The valid kubeconfigs of one member for one cluster.
 const MAX_PER_MEMBER: usize = 32;
@@ -41,15 +45,17 @@ struct KubeconfigRequest {
 
 impl KubeconfigRequest {
     /// Returns `None` for no expiry.
-    fn lifetime(&self) -> Result<Option<Duration>> {
+    fn lifetime(&self, max_secs: i64) -> Result<Option<Duration>> {
         match (self.ttl_seconds, self.no_expiry) {
             (Some(0), _) | (None, true) => Ok(None),
             (None, false) => Ok(Some(DEFAULT_TTL)),
             (Some(_), true) => Err(Error::invalid("ttlSeconds and noExpiry cannot be combined")),
-            (Some(ttl @ MIN_TTL_SECS..=MAX_TTL_SECS), false) => Ok(Some(Duration::from_secs(ttl.unsigned_abs()))),
-            (Some(_), false) => Err(Error::invalid(format!(
-                "ttlSeconds must be from {MIN_TTL_SECS} to {MAX_TTL_SECS}, or 0 for no expiry"
-            ))),
+            (Some(ttl), false) if (MIN_TTL_SECS..=max_secs).contains(&ttl) => {
+                Ok(Some(Duration::from_secs(ttl.unsigned_abs())))
+            }
+            (Some(_), false) => {
+                Err(Error::invalid(format!("ttlSeconds must be from {MIN_TTL_SECS} to {max_secs}, or 0 for no expiry")))
+            }
         }
     }
 }
@@ -58,7 +64,10 @@ impl KubeconfigRequest {
 /// the call then fails until the user starts it. A token creates no cluster in this way.
 pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
     let request: KubeconfigRequest = input.parse()?;
-    let (gateway, name, lifetime) = (&caller.gateway, &*request.name, request.lifetime()?);
+    let gateway = &caller.gateway;
+    let name = &*request.name;
+    let max_secs = if caller.is_operator_account_sign_in() { MAX_OPERATOR_TTL_SECS } else { MAX_TTL_SECS };
+    let lifetime = request.lifetime(max_secs)?;
     if caller.token().is_none() {
         caller.ensure_cluster(name, false, None).await?;
     }
@@ -73,7 +82,10 @@ pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
     let (kubeconfig, CertificateRecord { serial, not_after, .. }) = match (&caller.member, caller.token()) {
         (_, Some(token)) => issue_for_token(&caller, token, &cluster, lifetime).await?,
         (Some(member), None) => issue_for_member(&caller, member, &cluster, lifetime, issued_by).await?,
-        (None, None) => gateway.control_plane.issue_kubeconfig(&caller.account, &cluster, lifetime, issued_by).await?,
+        (None, None) => {
+            let address = caller.api_address();
+            gateway.control_plane.issue_kubeconfig(&caller.account, &cluster, lifetime, issued_by, address).await?
+        }
     };
     tracing::info!(did = %caller.user(), cluster = name, %serial, "issued a kubeconfig");
     Ok(
@@ -152,8 +164,16 @@ pub(crate) async fn issue_for_workspace(Call { caller, input }: Call) -> Result<
     #[serde(rename_all = "camelCase")]
     struct Request {
         ttl_seconds: Option<i64>,
+        path: Option<String>,
     }
-    let lifetime = match input.parse::<Request>()?.ttl_seconds {
+    let Request { ttl_seconds, path } = input.parse()?;
+    if caller.account.did.is_operator() {
+        return issue_for_path(&caller, path.as_deref().unwrap_or_default(), ttl_seconds).await;
+    }
+    if path.is_some() {
+        return Err(Error::invalid("omit the path; the kubeconfig is valid in all workspaces of your account"));
+    }
+    let lifetime = match ttl_seconds {
         None => DEFAULT_TTL,
         Some(ttl @ MIN_TTL_SECS..=MAX_TTL_SECS) => Duration::from_secs(ttl.unsigned_abs()),
         Some(_) => return Err(Error::invalid(format!("ttlSeconds must be from {MIN_TTL_SECS} to {MAX_TTL_SECS}"))),
@@ -167,6 +187,33 @@ pub(crate) async fn issue_for_workspace(Call { caller, input }: Call) -> Result<
         caller.gateway.control_plane.issue_workspace_kubeconfig(&caller.account, lifetime, issued_by).await?;
     tracing::info!(did = %caller.account.did, %serial, "issued a workspace kubeconfig");
     Ok(json!({"kubeconfig": kubeconfig, "serial": serial, "notAfter": datetime(not_after)}))
+}
+
+/// Issues the operator a kubeconfig for a workspace below `root`. It has no record, so no sign-out could revoke one that
+/// the thief of a session has obtained. It therefore needs the socket.
+async fn issue_for_path(caller: &Caller, path: &str, ttl_seconds: Option<i64>) -> Result<Value> {
+    if !caller.uses_socket() {
+        return Err(ErrorKind::Forbidden
+            .with("the operator's workspace kubeconfigs cannot be revoked, so request them on the server's host"));
+    }
+    let parts = if is_path(path) { path.rsplit_once(':') } else { None };
+    let Some((parent, name)) = parts else {
+        return Err(Error::invalid(
+            "give the path of a workspace below root, such as root:team; for root itself, use admin.kubeconfig in the \
+             state directory",
+        ));
+    };
+    let seconds = ttl_seconds.unwrap_or(DEFAULT_TTL.as_secs().cast_signed());
+    let body = json!({"apiVersion": api::API_VERSION, "kind": "Kubeconfig", "spec": {"expirationSeconds": seconds}});
+    let client = root_client(&caller.gateway).cluster(parent);
+    let workspaces = client.dynamic(ApiKind::of::<Workspace>());
+    let response = workspaces.create_subresource("", name, api::KUBECONFIG, &body).await.map_err(|error| {
+        let error = Error::from(error);
+        error.kind.with(format!("cannot issue a kubeconfig for {path}: {}", error.message))
+    })?;
+    tracing::info!(path, "issued the operator a workspace kubeconfig");
+    let status = &response["status"];
+    Ok(json!({"kubeconfig": status["kubeconfig"], "notAfter": status["expirationTimestamp"]}))
 }
 
 /// Revokes a cluster's valid certificates, or only those that `issuer` requested. Returns their number.

@@ -45,6 +45,12 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
     if identity.did == caller.account.did {
         return Err(Error::invalid(format!("{member} owns this account, and needs no role")));
     }
+    // A lower role must be possible for a member who is no longer admitted.
+    if caller.account.did.is_operator()
+        && gateway.sessions.membership(&caller.account.did, &identity.did).await?.is_none()
+    {
+        gateway.check_member_is_admitted(&identity.did, identity.handle.as_ref()).await?;
+    }
     let created_by = caller.member.as_ref().map(|member| member.account.did.clone());
     let cluster = cluster.as_ref().map(GrantedCluster::of);
     let grant = Grant { role, cluster, created_at: Timestamp::now(), created_by, has_earlier_author: false };
@@ -95,7 +101,7 @@ struct Identity {
 
 async fn look_up(gateway: &Gateway, member: &AtIdentifier) -> Result<Identity> {
     if let AtIdentifier::Did(did) = member
-        && did.is_from_issuer()
+        && !did.is_atproto_account()
     {
         let name = gateway.policy.people.name_of(did).await?;
         if name.is_none() {

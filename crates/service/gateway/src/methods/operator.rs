@@ -7,14 +7,14 @@ use super::account::amounts;
 use super::{Call, datetime, omit_nulls};
 use crate::cluster::name_of;
 use crate::service::Gateway;
-use crate::{CliHint as _, Error, ErrorKind, Result};
+use crate::{Account, CliHint as _, Error, ErrorKind, Result};
 use api::account::{
     self, AccountUsage, DENIED_ANNOTATION, Denial, MemoryUsage, SUSPENDED_AT_ANNOTATION, SUSPENSION_REASON_ANNOTATION,
     workspace_name, workspace_path,
 };
 use api::site::Address;
 use api::{Cluster, Workspace};
-use atproto::Did;
+use atproto::{AtIdentifier, Did};
 use controller_runtime::{ApiKind, Client, ListOptions, Patch};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -67,7 +67,7 @@ pub(crate) async fn list_accounts(Call { caller, input }: Call) -> Result<Value>
         return Err(Error::invalid(format!("limit must be from 1 to {MAX_PAGE_SIZE}")));
     }
     let (root, search) = (root_client(&caller.gateway), search.trim().trim_start_matches('@').to_lowercase());
-    let workspaces: Vec<Workspace> = root.list("", &ListOptions::default()).await?;
+    let workspaces = list_workspaces(&caller.gateway).await?;
     // The key orders the accounts by handle, and serves as the cursor. A mount is not an account.
     let with_key = |workspace: Workspace| {
         workspace.spec.cluster.as_ref()?;
@@ -201,7 +201,33 @@ pub(super) fn root_client(gateway: &Gateway) -> Client {
     gateway.control_plane.root_client()
 }
 
+/// Returns the account that `subject` names. A handle is the one from the account's last sign-in.
+pub(crate) async fn find_subject(gateway: &Gateway, subject: &AtIdentifier) -> Result<Account> {
+    let missing = || ErrorKind::NotFound.with(format!("{subject} has no account on this gateway"));
+    let did = match subject {
+        AtIdentifier::Did(did) => did.clone(),
+        AtIdentifier::Handle(handle) => {
+            let mut workspaces = list_workspaces(gateway).await?;
+            workspaces.retain(|workspace| workspace.handle() == Some(handle.as_str()));
+            if workspaces.len() > 1 {
+                return Err(Error::invalid(format!(
+                    "several accounts have signed in as {handle}; name one by its DID"
+                )));
+            }
+            workspaces.first().and_then(|workspace| workspace.did()?.parse().ok()).ok_or_else(missing)?
+        }
+    };
+    gateway.control_plane.account(&did).await?.ok_or_else(missing)
+}
+
+pub(crate) async fn list_workspaces(gateway: &Gateway) -> Result<Vec<Workspace>> {
+    Ok(root_client(gateway).list("", &ListOptions::default()).await?)
+}
+
 pub(super) async fn find_workspace(root: &Client, did: &Did) -> Result<Workspace> {
+    if did.is_operator() {
+        return Err(Error::invalid("the operator account has no limits and cannot be suspended; name another account"));
+    }
     let workspace = root.get("", &workspace_name(did.as_str())).await?;
     workspace.ok_or_else(|| ErrorKind::NotFound.with(format!("{did} has no account on this gateway")))
 }

@@ -15,6 +15,8 @@ use http::Method;
 const MAX_NAME_BYTES: usize = 63;
 /// The start of a generated name, unless a pattern has another.
 pub(crate) const DEFAULT_NAME_PREFIX: &str = "test-";
+/// The start of `issued_by` in the certificates of all tokens.
+pub(crate) const TOKEN_ISSUER_PREFIX: &str = "token ";
 
 impl Permissions {
     /// Returns the rights that an exchanged token keeps after its hour.
@@ -72,12 +74,12 @@ impl Session {
 
     /// The prefix of `issued_by` in the records of this token's certificates. The tokens from a rule have that of the rule.
     pub(crate) fn issuer_prefix(&self) -> String {
-        format!("token {} ", self.listed_id())
+        format!("{TOKEN_ISSUER_PREFIX}{} ", self.listed_id())
     }
 
     /// Returns the ID in the `issued_by` of a certificate, if a token has requested it.
     pub(crate) fn listed_id_in(issued_by: &str) -> Option<&str> {
-        issued_by.strip_prefix("token ")?.split(' ').next()
+        issued_by.strip_prefix(TOKEN_ISSUER_PREFIX)?.split(' ').next()
     }
 
     /// Fails unless this pipeline token may visit a private cluster of its account: one to which it may deploy, or one

@@ -35,6 +35,9 @@ impl People {
 
     /// Returns the name that stands in place of a handle.
     pub(crate) async fn name_of(&self, did: &Did) -> Result<Option<String>> {
+        if did.is_operator() {
+            return Ok(Some(crate::operator_account::NAME.to_owned()));
+        }
         Ok(self.get(did).await?.map(|person| person.name))
     }
 

@@ -1,12 +1,12 @@
 //! The method that creates or forks a cluster that expires. It is the only one with which a token creates a test cluster.
 
-use super::check_spec;
+use super::{check_caller_spec, output_with_warnings};
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, check_not_draining, name_of};
 use crate::methods::Call;
 use crate::permissions::test_clusters::DEFAULT_NAME_PREFIX;
 use crate::registry::{loaded_images, pull_scope};
-use crate::transfers::{CopyOptions, output, transfers};
+use crate::transfers::CopyOptions;
 use crate::{Error, ErrorKind, Result};
 use api::access::AccessMode;
 use api::account::MemberRole;
@@ -46,7 +46,7 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     spec.retain(|_, section| section.as_object().is_none_or(|fields| !fields.is_empty()));
     check_lifetime(expires_after_seconds, caller.token().is_some())?;
     check_rights(&caller, &spec)?;
-    check_spec(&caller.gateway, &caller.account.did, &spec)?;
+    check_caller_spec(&caller, &spec)?;
     let name = match name {
         Some(name) => name.to_string(),
         None => unused_name(&caller).await?,
@@ -81,7 +81,7 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
         Some(source) => {
             check_not_draining(source)?;
             let options = CopyOptions { stopped: false, expires_at: Some(expires_at), ..options };
-            transfers(&caller.gateway)?.fork(source, &name, options).await?
+            caller.fork(source, &name, options).await?
         }
         None => {
             let mut cluster = Cluster { api_version: API_VERSION.into(), kind: "Cluster".into(), ..Cluster::default() };
@@ -99,7 +99,7 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     tracing::info!(did = %caller.account.did, cluster = %name, %expires_at, "created a temporary cluster");
     // A client would repeat the call after `ClusterInitializing`, and so create a second cluster.
     let cluster = caller.ready_cluster(&name).await.unwrap_or(cluster);
-    Ok(output(&caller, cluster))
+    Ok(output_with_warnings(&caller, cluster))
 }
 
 fn check_lifetime(seconds: u32, is_token: bool) -> Result<()> {

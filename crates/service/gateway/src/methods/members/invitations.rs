@@ -62,6 +62,7 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     }
     let Request { role, cluster, ttl_seconds, return_to } = input.parse()?;
     let gateway = &caller.gateway;
+    gateway.check_anyone_is_admitted()?;
     let ttl_seconds = ttl_seconds.unwrap_or(DEFAULT_TTL_SECS);
     if !(MIN_TTL_SECS..=MAX_TTL_SECS).contains(&ttl_seconds) {
         return Err(Error::invalid(format!("ttlSeconds must be from {MIN_TTL_SECS} to {MAX_TTL_SECS} (30 days)")));
