@@ -13,6 +13,7 @@ mod handles;
 mod isolation;
 mod methods;
 mod objects;
+mod operator_account;
 mod operators;
 mod serving;
 mod sessions;

@@ -49,6 +49,22 @@ pub(crate) fn call(state: &Path, method: &str, input: Option<&Value>) -> Result<
     Ok(serde_json::from_str(&body)?)
 }
 
+/// Calls a method on the socket, and returns the status and the body. For a query, `input` holds the parameters.
+pub(crate) fn try_call(state: &Path, method: &str, input: &Value) -> Result<(u16, Value)> {
+    let (nsid, lexicon) = e2e::gateway::lexicon(method)?;
+    let request = if lexicon["defs"]["main"]["type"] == "procedure" {
+        request(method, Some(input))?
+    } else {
+        let mut url: atproto::Url = "http://localhost".parse()?;
+        for (name, value) in input.as_object().into_iter().flatten() {
+            url.query_pairs_mut().append_pair(name, &value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+        }
+        format!("GET /xrpc/{nsid}?{} HTTP/1.0\r\nHost: localhost\r\n\r\n", url.query().unwrap_or_default())
+    };
+    let (status, body) = exchange(connect(state)?, &request)?;
+    Ok((status, serde_json::from_str(&body)?))
+}
+
 /// Fails unless the gateway responds on the socket in the state directory.
 pub(crate) fn check_health(state: &Path) -> Result<()> {
     let (status, body) = exchange(connect(state)?, HEALTH_REQUEST)?;

@@ -187,3 +187,17 @@ mod long {
         market.teardown()
     }
 }
+
+#[test]
+fn the_operator_account_hears_of_a_crash_in_a_cluster_of_root() -> Result<()> {
+    let receiver = Receiver::start()?;
+    let gateway = GatewayEnv::simulated(&local_network()?, &[])?;
+    let operator = operator_account::Operator(&gateway);
+    operator.call("putWebhook", json!({"url": receiver.url("operator")}))?;
+    let kubectl = operator.cluster("shop")?;
+    kubectl.run_ok(&["create", "deployment", "web", "--image", IMAGE, "--", "sh", "-c", "exit 3"])?;
+    let crash = receiver.wait_for("operator", "crash", 1)?;
+    ensure!(crash["cluster"] == "shop" && crash["did"] == api::account::OPERATOR_DID, "{crash}");
+    gateway.env.run(&["cluster", "delete", "shop", "--yes"])?;
+    gateway.env.teardown()
+}

@@ -9,12 +9,20 @@ use e2e::TestEnv;
 
 const SHORT_AUCTION: &[&str] = &["--market-bid-window=6s"];
 
+/// Creates a cluster in `root` that asks for rented nodes. The gateway refuses that setting, but kubectl can write it.
+fn cluster_of_operator(env: &TestEnv, name: &str) -> Result<e2e::Kubectl> {
+    let kubectl = env.cluster(name, &[])?;
+    let patch = r#"--patch={"spec":{"nodes":{"provider":"market"}}}"#;
+    env.root_kubectl().run_ok(&["patch", "cluster", name, "--type=merge", patch])?;
+    Ok(kubectl)
+}
+
 #[test]
 fn no_bids_and_a_missing_owner_are_explained() -> Result<()> {
     let market = Market::simulated(0, SHORT_AUCTION)?;
     let kubectl = market.cluster(CLUSTER, &[])?;
     create_pod(&kubectl)?;
-    let ownerless = market.gateway.env.cluster("operator", &["--node-provider=market"])?;
+    let ownerless = cluster_of_operator(&market.gateway.env, "operator")?;
     create_pod(&ownerless)?;
 
     wait_for_event(&ownerless, "NotTriggerScaleUp", "this cluster has no owner")?;
@@ -57,7 +65,7 @@ fn invalid_settings_are_rejected() -> Result<()> {
 #[test]
 fn a_server_without_a_market_names_the_missing_flags() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
-    let kubectl = env.cluster(CLUSTER, &["--node-provider=market"])?;
+    let kubectl = cluster_of_operator(&env, CLUSTER)?;
     create_pod(&kubectl)?;
     wait_for_event(&kubectl, "NotTriggerScaleUp", "--market-relay or --market-bidder")?;
     env.teardown()
