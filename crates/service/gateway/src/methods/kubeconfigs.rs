@@ -60,14 +60,17 @@ impl KubeconfigRequest {
     }
 }
 
+fn max_ttl_secs(caller: &Caller) -> i64 {
+    if caller.is_operator_account_sign_in() { MAX_OPERATOR_TTL_SECS } else { MAX_TTL_SECS }
+}
+
 /// `getKubeconfig`: issues a new kubeconfig for a Ready cluster. A missing cluster is created in the stopped state, and
 /// the call then fails until the user starts it. A token creates no cluster in this way.
 pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
     let request: KubeconfigRequest = input.parse()?;
     let gateway = &caller.gateway;
     let name = &*request.name;
-    let max_secs = if caller.is_operator_account_sign_in() { MAX_OPERATOR_TTL_SECS } else { MAX_TTL_SECS };
-    let lifetime = request.lifetime(max_secs)?;
+    let lifetime = request.lifetime(max_ttl_secs(&caller))?;
     if caller.token().is_none() {
         caller.ensure_cluster(name, false, None).await?;
     }
@@ -252,7 +255,7 @@ pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
 /// Describes the kubeconfigs that `getKubeconfig` would give the caller.
 async fn describe_offer(caller: &Caller, cluster: &Cluster) -> Result<Value> {
     let sign_in_lifetime = caller.sign_in_lifetime().await?;
-    let max_ttl_seconds = MAX_TTL_SECS.unsigned_abs();
+    let max_ttl_seconds = max_ttl_secs(caller).unsigned_abs();
     Ok(omit_nulls(json!({
         "role": caller.member.as_ref().map(|member| member.role_in(cluster)),
         "maxTtlSeconds": sign_in_lifetime.map_or(max_ttl_seconds, |lifetime| lifetime.as_secs().min(max_ttl_seconds)),
