@@ -4,7 +4,7 @@
 use crate::components::Core;
 use async_trait::async_trait;
 use gateway::{Account, ErrorKind, Registries};
-use image_registry::workloads::{own_image_name, pinned_name};
+use image_registry::workloads::{name_on_any_host, own_image_name, pinned_name};
 use image_registry::{Reference, Registry};
 use replicas::Shard;
 use runtime::{BoxError, TaskSet};
@@ -15,7 +15,7 @@ use store::Store;
 use stored_files::deleted::DeletedClusters;
 use stored_files::{ClustersDirectory, Inventory};
 use transfers::Transfers;
-use transfers::needed_images::{self, Scope};
+use transfers::needed_images::{self, NameFilter, Scope};
 
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(900);
 
@@ -32,17 +32,10 @@ struct AccountRegistries {
 }
 
 impl AccountRegistries {
-    async fn references(&self, registry: &Registry) -> Result<Vec<Reference>, BoxError> {
-        let clusters;
-        let scope = if registry.account() == ROOT {
-            Scope::Operator
-        } else {
-            clusters = self.objects.account_clusters(registry.account()).await?;
-            Scope::Account { id: registry.account(), clusters: &clusters }
-        };
-        let hosts = self.hosts.clone();
-        let without_host =
-            Arc::new(move |name: &str| Vec::from_iter(own_image_name(name, &hosts).or_else(|| pinned_name(name))));
+    /// `without_host` returns the name in the registry that an object's image may refer to.
+    async fn references(&self, registry: &Registry, without_host: NameFilter) -> Result<Vec<Reference>, BoxError> {
+        let clusters = self.objects.account_clusters(registry.account()).await?;
+        let scope = Scope::Account { id: registry.account(), clusters: &clusters };
         let users = needed_images::find(&*self.store, &self.deleted, scope, without_host).await?;
         Ok(users.into_iter().filter_map(|(image, user)| Reference::parse(&image, user)).collect())
     }
@@ -55,7 +48,9 @@ impl AccountRegistries {
             if self.transfers.is_restoring().await? {
                 return Ok(());
             }
-            let in_use = self.references(registry).await?;
+            // A server that runs without its usual flags does not know the host by which workloads name the images.
+            let without_host = Arc::new(|name: &str| Vec::from_iter(name_on_any_host(name)));
+            let in_use = self.references(registry, without_host).await?;
             let removed = registry.with_index(move |registry| registry.apply_retention(&in_use)).await?.len();
             if removed > 0 {
                 tracing::info!(account = registry.account(), removed, "removed unused images from a registry");
@@ -78,7 +73,10 @@ impl Registries for AccountRegistries {
     }
 
     async fn images_in_use(&self, account: &Account) -> gateway::Result<Vec<Reference>> {
-        let references = self.references(&self.open(account).await?).await;
+        let hosts = self.hosts.clone();
+        let without_host =
+            Arc::new(move |name: &str| Vec::from_iter(own_image_name(name, &hosts).or_else(|| pinned_name(name))));
+        let references = self.references(&self.open(account).await?, without_host).await;
         references
             .map_err(|error| ErrorKind::ClusterUnavailable.with(format!("cannot find the images in use: {error}")))
     }
@@ -114,13 +112,10 @@ pub(crate) fn start(core: &Core, mut hosts: Vec<String>, tasks: &mut TaskSet) ->
     });
     // Replicas without volumes need not share the directory, so each of them cleans its own.
     let is_shared = core.config.volumes.max_cluster_bytes > 0;
-    let has_shared_gateway = core.config.is_shared();
-    let access = core.api.settings.gateway_access();
     let cleaned = registries.clone();
     server_base::tasks::spawn_until_shutdown(tasks, "registry cleanup", move || {
         let registries = cleaned.clone();
         let ownership = ownership.clone();
-        let access = access.clone();
         async move {
             loop {
                 tokio::time::sleep(CLEANUP_INTERVAL).await;
@@ -129,11 +124,6 @@ pub(crate) fn start(core: &Core, mut hosts: Vec<String>, tasks: &mut TaskSet) ->
                 }
                 let clusters_dir = registries.clusters_dir.clone();
                 for registry in runtime::spawn_blocking(move || Registry::all(&clusters_dir)).await?? {
-                    // Without its flags, the server does not know the host by which workloads name the accounts' images.
-                    let serves_accounts = has_shared_gateway || access.borrow().admits_accounts();
-                    if !serves_accounts && registry.account() != api::account::ROOT {
-                        continue;
-                    }
                     if let Err(error) = registries.clean(&registry).await {
                         tracing::warn!(account = registry.account(), %error, "cannot clean a registry");
                     }

@@ -4,7 +4,7 @@
 //! that can return. A backup needs no image of the host, because it has a copy of each, which the restore of a cluster
 //! returns.
 
-use api::account::{ROOT, owning_account};
+use api::account::ROOT;
 use apiserver::registry::decode_stored;
 use image_registry::workloads::{KINDS, all_image_names};
 use images::Listed;
@@ -25,9 +25,7 @@ const MAX_NAMES: usize = 20_000;
 pub enum Scope<'a> {
     /// All clusters, for an imported image.
     Server,
-    /// The clusters in `root`, for an image of the operator account's registry.
-    Operator,
-    /// The clusters of one other account, for an image of its registry.
+    /// The clusters of one account, for an image of its registry.
     Account {
         /// The account's ID.
         id: &'a str,
@@ -39,7 +37,7 @@ pub enum Scope<'a> {
 /// Maps an image's name in an object to the names under which the caller knows that image.
 pub type NameFilter = Arc<dyn Fn(&str) -> Vec<String> + Send + Sync>;
 
-/// Returns the names of the images that a Pod, a Pod template, a release or `cluster load` needs, each with a description of one user.
+/// Returns the names of the images that a Pod, a Pod template, a release or `cluster load` needs, each with one user.
 pub async fn find(
     store: &dyn Store,
     deleted: &DeletedClusters,
@@ -47,11 +45,11 @@ pub async fn find(
     filter: NameFilter,
 ) -> Result<BTreeMap<String, String>, BoxError> {
     let account = match scope {
-        Scope::Server | Scope::Operator => ROOT,
+        Scope::Server => ROOT,
         Scope::Account { id, .. } => id,
     };
     let cluster_prefixes = match scope {
-        Scope::Server | Scope::Operator => vec![String::new()],
+        Scope::Server => vec![String::new()],
         Scope::Account { clusters, .. } => clusters.iter().map(|cluster| format!("{cluster}/")).collect(),
     };
     // A deletion or a restore during the search moves a cluster between the store and the files, so these are read twice.
@@ -60,12 +58,9 @@ pub async fn find(
         for cluster_prefix in &cluster_prefixes {
             let mut range = KeyRange::prefix(format!("r/{resource}/{cluster_prefix}"));
             loop {
-                let mut page = store.range(&range, RangeOptions { at: None, limit: PAGE_SIZE }).await?;
+                let page = store.range(&range, RangeOptions { at: None, limit: PAGE_SIZE }).await?;
                 let Some(last) = page.entries.last() else { break };
                 range.start = [&last.key[..], b"\0"].concat().into();
-                if matches!(scope, Scope::Operator) {
-                    page.entries.retain(|entry| owning_account(cluster_of(entry)).is_none());
-                }
                 let filter = filter.clone();
                 let scan = move || page.entries.iter().map(|entry| describe(entry, kind, &filter)).collect();
                 let described: Result<Vec<_>, BoxError> = controller_runtime::compute(account, scan).await;
@@ -91,7 +86,6 @@ async fn of_deleted_clusters(
 ) -> Result<BTreeMap<String, String>, BoxError> {
     let owner = match scope {
         Scope::Server => None,
-        Scope::Operator => Some(ROOT.to_owned()),
         Scope::Account { id, .. } => Some(id.to_owned()),
     };
     let deleted = deleted.clone();
@@ -134,15 +128,11 @@ pub(crate) fn of_object(object: &Value) -> Vec<String> {
     names
 }
 
-/// Returns the logical cluster of the entry `r/GROUP/RESOURCE/CLUSTER/...`.
-fn cluster_of(entry: &Entry) -> &str {
-    str::from_utf8(&entry.key).unwrap_or_default().split('/').nth(3).unwrap_or_default()
-}
-
-/// Describes an entry, and returns the names of its images.
+/// Describes the entry `r/GROUP/RESOURCE/CLUSTER/...`, and returns the names of its images.
 fn describe(entry: &Entry, kind: &str, filter: &NameFilter) -> Result<(String, Vec<String>), BoxError> {
     let object = decode_stored(&entry.value)?.unwrap_or_default();
-    let cluster = cluster_of(entry);
+    let key = String::from_utf8_lossy(&entry.key);
+    let cluster = key.split('/').nth(3).unwrap_or_default();
     let user = format!("the {kind} {} in {cluster}", object["metadata"]["name"].as_str().unwrap_or_default());
     Ok((user, of_object(&object).iter().flat_map(|name| filter(name)).collect()))
 }

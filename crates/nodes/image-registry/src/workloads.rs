@@ -36,10 +36,15 @@ pub fn all_image_names(object: &Value) -> Vec<String> {
     images
 }
 
+/// Returns `reference` without its host, whichever that is.
+pub fn name_on_any_host(reference: &str) -> Option<String> {
+    let (_, name) = reference.trim().split_once('/')?;
+    (name.len() <= MAX_NAME_BYTES).then(|| name.to_owned())
+}
+
 /// Returns `reference` without its host, if it has a digest. Its host can be an earlier one of the gateway.
 pub fn pinned_name(reference: &str) -> Option<String> {
-    let (_, name) = reference.split_once('/')?;
-    (name.contains('@') && name.len() <= MAX_NAME_BYTES).then(|| name.to_owned())
+    name_on_any_host(reference).filter(|name| name.contains('@'))
 }
 
 /// Returns `reference` without its host, if that is one of `hosts`.
@@ -57,5 +62,12 @@ mod tests {
     fn a_digest_names_an_image_under_any_host() {
         assert_eq!(pinned_name("earlier.test:8443/web@sha256:ab").as_deref(), Some("web@sha256:ab"));
         assert_eq!(pinned_name("other.test/web:1"), None);
+        assert_eq!(name_on_any_host("earlier.test/shop/web:1").as_deref(), Some("shop/web:1"));
+    }
+
+    #[test]
+    fn a_policy_of_cluster_load_needs_its_image() {
+        let policy = serde_json::json!({"metadata": {"annotations": {LOADED_IMAGE_ANNOTATION: "own.test/web:1"}}});
+        assert_eq!(all_image_names(&policy), ["own.test/web:1"]);
     }
 }
