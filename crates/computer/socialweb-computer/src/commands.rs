@@ -22,6 +22,7 @@ pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
 pub(crate) mod relay;
 pub(crate) mod requester;
+pub(crate) mod root;
 pub(crate) mod service;
 pub(crate) mod sign_in;
 pub(crate) mod state_holder;
@@ -32,4 +33,4 @@ pub(crate) mod trust;
 pub(crate) mod usage;
 pub(crate) mod vm;
 
-use socialweb::commands::{answers, cluster, login, requests, signals, transfer};
+use socialweb::commands::{answers, cluster, login, requests, signals};

@@ -1,83 +1,106 @@
-//! Lets the commands of the client act on the server of this host.
+//! Finds the server of this host, and waits until it responds.
 
-use crate::commands::image::ensure_owner;
+use crate::commands::root;
 use crate::commands::state_holder::StateHolder;
+use crate::commands::status::state_hint;
+use crate::kubeconfig;
+use crate::output::Progress;
 use crate::paths::Paths;
-use anyhow::{Context, Result, ensure};
-use compute_api::Architecture;
-use data_encoding::HEXLOWER;
-use images::CacheLimits;
-use ring::digest::{self, SHA256};
+use anyhow::{Context, Result, bail, ensure};
+use async_trait::async_trait;
+use atproto::http::{self, ErrorKind, Request};
+use atproto::{HttpClient, HttpOptions};
+use controller_runtime::ClientError;
+use gateway_protocol::files::GATEWAY_SOCKET;
 use socialweb::program::LocalServer;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Seek};
 use std::os::fd::AsRawFd;
+use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-const TAG_BYTES: usize = 6;
-const READ_BUFFER_BYTES: usize = 1 << 20;
+/// How long to wait for a server to lock its state directory.
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a response from a server that has done so.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct ThisHost;
 
+#[async_trait]
 impl LocalServer for ThisHost {
-    fn state_hint(&self, paths: &Paths) -> String {
-        crate::commands::status::state_hint(paths)
+    async fn wait_for_socket(&self, paths: &Paths) -> Result<PathBuf> {
+        let socket = paths.state()?.join(GATEWAY_SOCKET);
+        let started = Instant::now();
+        let probe = || async {
+            let cause = match probe_socket(&socket).await {
+                Ok(path) => return Ok(Some(path)),
+                Err(cause) => cause,
+            };
+            // The API server starts first, and its error names a problem such as an unavailable store.
+            root::probe(paths).await?;
+            let is_closed = matches!(cause.downcast_ref(), Some(http::Error { kind: ErrorKind::Connect(_), .. }));
+            if is_closed && started.elapsed() >= LAUNCH_TIMEOUT { Ok(None) } else { Err(cause) }
+        };
+        wait_for_response(paths, probe).await?.with_context(|| {
+            format!(
+                "the running server does not listen on {}. If it is of an older release, restart it with this \
+                 program, or run `socialweb-computer service upgrade`",
+                socket.display()
+            )
+        })
     }
 
-    fn state_holder(&self, paths: &Paths) -> Option<String> {
-        let holder = StateHolder::find(&paths.state().ok()?)?;
+    fn state_holder(&self, state_dir: &Path) -> Option<String> {
+        let holder = StateHolder::find(state_dir)?;
         Some(format!("{}; {}", holder.describe(), holder.fix()))
     }
-
-    fn import_image(
-        &self,
-        state_dir: &Path,
-        mut archive: File,
-        name: &str,
-        selected: Option<Architecture>,
-    ) -> Result<String> {
-        let (store, reference) = prepare_import(state_dir, &mut archive, name)?;
-        let (images, pins) =
-            store.import_temporary(&path_of(&archive), &reference).context("cannot import the image")?;
-        // No object names the image until this process has submitted its release.
-        std::mem::forget(pins);
-        if let Some(expected) = selected {
-            let has_image = images.iter().any(|image| image.architecture == expected);
-            ensure!(has_image, "the archive has no image for {expected}; build it with --platform linux/{expected}");
-        }
-        Ok(reference)
-    }
-
-    fn import_permanent_image(&self, state_dir: &Path, mut archive: File, name: &str) -> Result<String> {
-        let (store, reference) = prepare_import(state_dir, &mut archive, name)?;
-        store.import(&path_of(&archive), Some(&reference)).context("cannot import the image")?;
-        Ok(reference)
-    }
 }
 
-/// Returns the store, and the reference for the image in `archive`.
-fn prepare_import(state_dir: &Path, archive: &mut File, name: &str) -> Result<(images::Store, String)> {
-    ensure_owner(state_dir)?;
-    let store = server::images::open_store(state_dir, CacheLimits::default())?;
-    let reference = format!("localhost/{name}:{}", content_tag(archive).context("cannot read the archive")?);
-    Ok((store, reference))
-}
-
-fn path_of(file: &File) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
-}
-
-fn content_tag(archive: &mut File) -> std::io::Result<String> {
-    archive.rewind()?;
-    let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, archive);
-    let mut hash = digest::Context::new(&SHA256);
+/// Repeats `probe` while a server starts, or holds the state directory.
+pub(crate) async fn wait_for_response<T, F: Future<Output = Result<T>>>(
+    paths: &Paths,
+    probe: impl Fn() -> F,
+) -> Result<T> {
+    let started = Instant::now();
+    let mut progress = Progress::new();
     loop {
-        let chunk = reader.fill_buf()?;
-        if chunk.is_empty() {
-            return Ok(HEXLOWER.encode(&hash.finish().as_ref()[..TAG_BYTES]));
+        kubeconfig::check_permission(&paths.admin_kubeconfig()?)?;
+        let cause = match probe().await {
+            Ok(output) => return Ok(output),
+            Err(cause) => cause,
+        };
+        if started.elapsed() >= LAUNCH_TIMEOUT {
+            let Some(holder) = ThisHost.state_holder(&paths.state()?) else {
+                let hint = state_hint(paths);
+                bail!(
+                    "the control plane is not responding ({cause:#}). Start it with `socialweb-computer serve`{hint}"
+                );
+            };
+            ensure!(started.elapsed() < START_TIMEOUT, "the control plane is not responding ({cause:#}): {holder}");
         }
-        hash.update(chunk);
-        let length = chunk.len();
-        reader.consume(length);
+        match cause.downcast_ref::<ClientError>().and_then(ClientError::api) {
+            Some(error) if error.code == 503 => progress.update(&format!("waiting for the control plane: {error}")),
+            _ => progress.update("waiting for the control plane"),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns the path with which the gateway has responded.
+async fn probe_socket(socket: &Path) -> Result<PathBuf> {
+    let mut path = socket.to_owned();
+    let mut directory = None;
+    // The address of a socket has about 100 bytes.
+    if SocketAddr::from_pathname(socket).is_err() {
+        let opened = directory.insert(File::open(durable_files::parent_directory(socket))?);
+        path = format!("/proc/self/fd/{}/{GATEWAY_SOCKET}", opened.as_raw_fd()).into();
+    }
+    let options = HttpOptions { unix_socket: Some(path.clone()), timeout: PROBE_TIMEOUT, ..HttpOptions::default() };
+    let response = HttpClient::new(options).send(Request::get("http://localhost/healthz".parse()?)).await?;
+    ensure!(response.status.is_success(), "the gateway has responded with {}", response.status);
+    // The path must stay valid until the command ends.
+    std::mem::forget(directory);
+    Ok(path)
 }

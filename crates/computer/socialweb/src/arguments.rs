@@ -31,32 +31,32 @@ use std::path::PathBuf;
 // The help shows a command only if the `COMMAND_GROUPS` of the program list it.
 #[derive(Subcommand, Debug)]
 pub enum ClientCommand {
-    /// Run a project or an image in a cluster and print its URL, on this host or on a gateway
+    /// Run a project or an image in a cluster and print its URL
     Deploy(Box<deploy::DeployOptions>),
     /// List the apps from `deploy`, read their logs, roll them back and delete them
     App(Box<app::AppOptions>),
-    /// Manage clusters and their kubeconfigs, on this host or on a gateway
+    /// Manage clusters and their kubeconfigs
     Cluster(Box<ClusterOptions>),
-    /// Manage the versioned secrets in a cluster's vault, on this host or on a gateway
+    /// Manage the versioned secrets in a cluster's vault
     Secret(Box<secret::SecretOptions>),
     /// Manage the images and tokens of your container registry on a gateway
     Registry(registry::RegistryOptions),
-    /// Get a kubeconfig for a workspace, on this host or on a gateway
+    /// Get a kubeconfig for a workspace
     #[command(subcommand)]
     Workspace(workspace::WorkspaceCommand),
     /// Log in to a gateway with an atproto account
     Login(remote::LoginOptions),
     /// End the session on a gateway, and revoke the kubeconfigs that it issued
     Logout(remote::LogoutOptions),
-    /// Show the account that is logged in, with its usage and limits
-    Whoami(remote::RemoteFlags),
-    /// Share an account or a cluster on a gateway, and switch to a shared account
+    /// Show the account that commands use, with its usage and limits
+    Whoami(remote::TargetFlags),
+    /// Share an account or a cluster, and switch to a shared account
     Member(member::MemberOptions),
-    /// Manage the tokens with which pipelines deploy through a gateway
+    /// Manage the tokens with which pipelines deploy
     Token(token::TokenOptions),
     /// Manage the keys with which you log in to a gateway over SSH
     SshKey(ssh_key::SshKeyOptions),
-    /// Get notified of crashes, monthly limits and a lost sign-in on a gateway
+    /// Get notified of crashes, monthly limits and a lost sign-in
     Webhook(webhook::WebhookOptions),
 }
 

@@ -90,10 +90,7 @@ fn command_tree() -> clap::Command {
 }
 
 /// Removes the server of this host from the help. Its flags still parse, so that their errors can name the fix.
-fn hide_local_server(mut command: clap::Command) -> clap::Command {
-    if let Some(about) = command.get_about().map(ToString::to_string) {
-        command = command.about(about.replace(", on this host or on a gateway", ""));
-    }
+fn hide_local_server(command: clap::Command) -> clap::Command {
     let hide_flag = |flag: Arg| {
         let needs_server = flag.get_id() == "local" || flag.get_help_heading() == Some("Operator");
         if needs_server { flag.hide(true) } else { flag }

@@ -1,7 +1,6 @@
 //! The commands that both programs have.
 
 mod access_report;
-pub mod account;
 pub mod answers;
 mod app;
 pub mod cluster;
@@ -16,6 +15,7 @@ pub mod sign_in_link;
 pub mod signals;
 mod ssh_key;
 pub mod stdio;
+mod target;
 mod token;
 pub mod transfer;
 pub mod usage;
@@ -41,11 +41,11 @@ pub async fn run(paths: &Paths, output: Format, command: ClientCommand) -> Resul
         ClientCommand::Workspace(command) => cluster::workspace::run(paths, output, command).await,
         ClientCommand::Login(options) => login::login(paths, output, options).await,
         ClientCommand::Logout(options) => login::logout(output, options).await,
-        ClientCommand::Whoami(flags) => login::whoami(output, flags).await,
-        ClientCommand::Member(options) => member::run(output, options).await,
-        ClientCommand::Token(options) => token::run(output, options).await,
+        ClientCommand::Whoami(flags) => login::whoami(paths, output, flags).await,
+        ClientCommand::Member(options) => member::run(paths, output, options).await,
+        ClientCommand::Token(options) => token::run(paths, output, options).await,
         ClientCommand::SshKey(options) => ssh_key::run(output, options).await,
-        ClientCommand::Webhook(options) => webhook::run(output, options).await,
+        ClientCommand::Webhook(options) => webhook::run(paths, output, options).await,
     }
 }
 

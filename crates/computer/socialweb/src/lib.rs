@@ -1,6 +1,6 @@
 //! The client for gateways, which builds on Linux, macOS and Windows. A gateway is the public API of a server.
 //!
-//! `socialweb-computer` runs the same commands, also against the server of its host. The public modules exist for that
+//! `socialweb-computer` runs the same commands, also against the gateway of its own host. The public modules exist for that
 //! program alone.
 
 #![expect(missing_docs, reason = "the crate is not an API, and clap would show many doc comments as help")]

@@ -2,33 +2,20 @@
 
 use crate::paths::Paths;
 use anyhow::{Context, Result};
-use node_api::Architecture;
+use async_trait::async_trait;
 use std::fmt;
-use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
 /// The operations on the server of this host that need the server's crates.
+#[async_trait]
 pub trait LocalServer: Sync {
-    /// Returns the lines to append to an error about a missing server.
-    fn state_hint(&self, paths: &Paths) -> String;
+    /// Waits until the server responds on its socket, and returns a path with which this process can connect to it.
+    async fn wait_for_socket(&self, paths: &Paths) -> Result<PathBuf>;
 
     /// Describes the process that holds the state directory, with advice for the case that it does not respond.
-    fn state_holder(&self, paths: &Paths) -> Option<String>;
-
-    /// Imports an archive with a tag that follows from its content, and returns the image's reference. The server
-    /// removes the image once this process has ended and no workload or release names it.
-    fn import_image(
-        &self,
-        state_dir: &Path,
-        archive: File,
-        name: &str,
-        selected: Option<Architecture>,
-    ) -> Result<String>;
-
-    /// Like [`Self::import_image`], for an image that stays until the operator removes it.
-    fn import_permanent_image(&self, state_dir: &Path, archive: File, name: &str) -> Result<String>;
+    fn state_holder(&self, state_dir: &Path) -> Option<String>;
 }
 
 static LOCAL_SERVER: OnceLock<&dyn LocalServer> = OnceLock::new();

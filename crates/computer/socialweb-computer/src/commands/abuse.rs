@@ -7,11 +7,11 @@ use crate::paths::Paths;
 use crate::remote::printable;
 use anyhow::{Context, Result, bail, ensure};
 use api::account::{ROOT, account_of, workspace_path};
-use api::requests::{MAX_LOG_ENTRIES, RequestReport};
+use api::requests::{MAX_LOG_ENTRIES, RequestReport, SUBRESOURCE};
 use api::site::{Address, matches_host};
 use api::takedown::{Notice, Takedown};
 use api::{Cluster, Workspace};
-use controller_runtime::{Client, DeleteOptions, ListOptions, Patch};
+use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions, Patch};
 use gateway::account_state;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -52,7 +52,7 @@ struct Owner {
 
 /// Runs one of the commands.
 pub(crate) async fn run(paths: &Paths, output: Format, command: AbuseCommand) -> Result<ExitCode> {
-    let root = super::cluster::connect(paths).await?;
+    let root = super::root::connect(paths).await?;
     match command {
         AbuseCommand::Find(target) => match find_owner(&root, &target.address).await? {
             Some(owner) => print_owner(output, &owner)?,
@@ -68,7 +68,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: AbuseCommand) ->
         }
         AbuseCommand::Requests { target, log } => {
             let mut report: RequestReport = match find_owner(&root, &target.address).await? {
-                Some(owner) => super::requests::read(&owner.workspace, owner.name(), log.limit).await?,
+                Some(owner) => read_requests(&owner, log.limit).await?,
                 None => require_record(&root, &target.address, REQUESTS_ANNOTATION).await?,
             };
             keep_latest(&mut report, log.limit);
@@ -122,7 +122,7 @@ async fn record_evidence(owner: &Owner) -> Result<BTreeMap<String, String>> {
         logical_cluster: logical_name(&owner.cluster).to_owned(),
     };
     let mut annotations = BTreeMap::from([(OWNER_ANNOTATION.to_owned(), serde_json::to_string(&recorded)?)]);
-    match super::requests::read(&owner.workspace, owner.name(), MAX_LOG_ENTRIES).await {
+    match read_requests(owner, MAX_LOG_ENTRIES).await {
         Ok(mut report) => {
             let mut encoded = serde_json::to_string(&report)?;
             while encoded.len() > MAX_REQUESTS_BYTES && !report.log.is_empty() {
@@ -394,4 +394,9 @@ fn logical_name(cluster: &Cluster) -> &str {
 
 fn name_of(takedown: &Takedown) -> &str {
     takedown.metadata.name.as_deref().unwrap_or_default()
+}
+
+async fn read_requests(owner: &Owner, limit: usize) -> Result<RequestReport> {
+    let path = format!("{}/{}/{SUBRESOURCE}?limit={limit}", ApiKind::of::<Cluster>().path(""), owner.name());
+    Ok(owner.workspace.get_json(&path).await?)
 }

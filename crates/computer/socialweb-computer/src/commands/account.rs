@@ -5,15 +5,13 @@
 //! blocks the account, because the operator suspended it, the user revoked their own access, or the DID was deleted
 //! (tombstoned).
 
-pub(super) use socialweb::commands::account::find_workspace;
-
 use crate::arguments::account::{AccountCommand, Limit, LimitOverrides};
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
 use anyhow::{Context, Result, ensure};
 use api::account::{
     self, AccountUsage, DENIED_ANNOTATION, Denial, LimitStatus, MemoryUsage, MonthlyResource, SUSPENDED_AT_ANNOTATION,
-    SUSPENSION_REASON_ANNOTATION, workspace_path,
+    SUSPENSION_REASON_ANNOTATION, workspace_name, workspace_path,
 };
 use api::{Cluster, Workspace};
 use atproto::AtIdentifier;
@@ -30,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs one of the commands.
 pub(crate) async fn run(paths: &Paths, output: Format, command: AccountCommand) -> Result<ExitCode> {
-    let client = super::cluster::connect(paths).await?;
+    let client = super::root::connect(paths).await?;
     match command {
         AccountCommand::List => print_accounts(&client, output).await?,
         AccountCommand::Get(target) => {
@@ -246,4 +244,22 @@ pub(super) async fn workspace_clients(root: &Client) -> Result<Vec<Client>> {
     }
     clients.rotate_left(1);
     Ok(clients)
+}
+
+async fn find_workspace(client: &Client, account: &AtIdentifier) -> Result<Workspace> {
+    let found = match account {
+        AtIdentifier::Did(did) => client.get("", &workspace_name(did.as_str())).await?,
+        AtIdentifier::Handle(handle) => {
+            let mut matches: Vec<Workspace> = client.list("", &ListOptions::default()).await?;
+            matches.retain(|workspace| workspace.handle() == Some(handle.as_str()));
+            ensure!(
+                matches.len() <= 1,
+                "several accounts have signed in as {handle}; use a DID from `admin account list`"
+            );
+            matches.pop()
+        }
+    };
+    found.with_context(|| {
+        format!("there is no account {account}; `socialweb-computer admin account list` shows all accounts")
+    })
 }

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 /// Runs one of the commands.
 pub(crate) async fn run(paths: &Paths, output: Format, command: AdmissionCommand) -> Result<ExitCode> {
-    let client = super::cluster::connect(paths).await?;
+    let client = super::root::connect(paths).await?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     match command {
         AdmissionCommand::Admit { name } => {

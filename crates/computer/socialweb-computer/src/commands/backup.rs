@@ -9,7 +9,7 @@ mod repository;
 pub(crate) mod secret;
 mod usage;
 
-use super::transfer::TransferClient;
+use super::root::Transfers;
 use crate::arguments::backup::{BackupOptions, RestoreOptions};
 use crate::output::{Format, StatusLine};
 use crate::paths::{Paths, private_directory};
@@ -60,8 +60,8 @@ pub(crate) async fn backup(paths: &Paths, output: Format, options: BackupOptions
 }
 
 async fn backup_to_file(paths: &Paths, output: Format, path: &Path) -> Result<ExitCode> {
-    super::cluster::wait_for_server(paths).await?;
-    let (saved, omissions) = TransferClient::local(paths)?.backup(path).await?;
+    super::root::wait_for_server(paths).await?;
+    let (saved, omissions) = Transfers::new(paths)?.backup(path).await?;
     let (file, key_id) = (path.display(), saved.header.key_id.unwrap_or_default());
     output.print(&json!({"file": path, "bytes": saved.bytes, "keyId": key_id, "omissions": omissions}), || {
         format!(

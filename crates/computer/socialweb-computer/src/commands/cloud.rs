@@ -53,7 +53,7 @@ async fn list(paths: &Paths, output: Format, access: &AccessFlags) -> Result<()>
         Some(cloud) => list_directly(&*cloud).await?,
         None => {
             let hint = "without a running server, pass --cloud and --cloud-token-file";
-            list_through_server(&super::cluster::connect(paths).await.context(hint)?).await?
+            list_through_server(&super::root::connect(paths).await.context(hint)?).await?
         }
     };
     output.print(&inventory, || render(&inventory))

@@ -137,7 +137,7 @@ fn import_from_engines(
 
 /// Fails unless the current user owns the state directory. Otherwise, the server could not read the files that this
 /// process writes.
-pub(crate) fn ensure_owner(state_dir: &Path) -> Result<()> {
+fn ensure_owner(state_dir: &Path) -> Result<()> {
     if let [Ok(owner_uid), Ok(current_uid)] =
         [state_dir, Path::new("/proc/self")].map(|path| path.metadata().map(|file| file.uid()))
     {

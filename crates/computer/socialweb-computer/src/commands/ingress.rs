@@ -16,7 +16,7 @@ use std::process::ExitCode;
 /// Runs one of the commands.
 pub(crate) async fn run(paths: &Paths, output: Format, command: IngressCommand) -> Result<ExitCode> {
     let mut clusters = Vec::new();
-    for workspace in super::account::workspace_clients(&super::cluster::connect(paths).await?).await? {
+    for workspace in super::account::workspace_clients(&super::root::connect(paths).await?).await? {
         let objects: Vec<Cluster> = workspace.list("", &ListOptions::default()).await?;
         clusters.extend(objects.into_iter().map(|object| StoredCluster { workspace: workspace.clone(), object }));
     }

@@ -1,6 +1,6 @@
 //! `admin missing-files`: lists the files that the server must have but lacks, or accepts their loss.
 
-use super::transfer::TransferClient;
+use super::root::Transfers;
 use crate::arguments::backup::MissingFilesOptions;
 use crate::output::Format;
 use crate::paths::Paths;
@@ -28,8 +28,8 @@ impl Report {
 
 /// Runs the command. The exit code is 1 while a file is missing or truncated.
 pub(crate) async fn run(paths: &Paths, output: Format, options: MissingFilesOptions) -> Result<ExitCode> {
-    super::cluster::connect(paths).await?;
-    let client = TransferClient::local(paths)?;
+    super::root::connect(paths).await?;
+    let client = Transfers::new(paths)?;
     let response = if options.forget {
         client.call(Method::POST, "missing-files/forget", &[]).await?
     } else {

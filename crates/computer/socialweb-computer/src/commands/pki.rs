@@ -25,7 +25,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: PkiCommand) -> R
         PkiCommand::Retire { selection, force: false } => (selection, Some("retire")),
         PkiCommand::Retire { selection, force: true } => (selection, Some("retire?force=true")),
     };
-    let client = super::cluster::connect(paths).await?;
+    let client = super::root::connect(paths).await?;
     let path = key_path(&client, selection).await?;
     let status: Value = match action {
         None => client.get_json(&path).await.map_err(server_message)?,

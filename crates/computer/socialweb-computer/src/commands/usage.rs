@@ -39,7 +39,7 @@ impl Report {
 /// Runs the command.
 pub(crate) async fn run(paths: &Paths, output: Format, options: UsageOptions) -> Result<ExitCode> {
     ensure!(!options.csv || output == Format::Human, "--csv and --output json exclude each other; pass one of them");
-    let client = super::cluster::connect(paths).await?;
+    let client = super::root::connect(paths).await?;
     let query = options.month.map(|month| format!("?month={month}")).unwrap_or_default();
     let usage: UsageReport = match client.get_json(&format!("{USAGE_PATH}{query}")).await {
         Err(error) if error.is_not_found() => bail!("the running server records no usage; upgrade it"),

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 // The flags of the commands that copy a cluster.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub struct CopyFlags {
+pub(crate) struct CopyFlags {
     /// `private` admits only members, share links and header secrets to the URLs; or `public` [default: private]
     #[arg(long, value_name = "MODE", help_heading = "Settings")]
     pub(crate) access: Option<AccessMode>,
@@ -141,7 +141,7 @@ pub(crate) enum AccessCommand {
         /// The cluster's name
         name: String,
     },
-    /// Show or change whether the account's clusters with an expiry are private, as all copies are. Needs a gateway
+    /// Show or change whether the account's clusters with an expiry are private, as all copies are
     Policy {
         /// Make each new cluster with an expiry private
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]

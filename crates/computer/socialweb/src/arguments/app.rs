@@ -1,7 +1,7 @@
 //! The arguments of the `app` commands, which operate the apps that `deploy` has created.
 
 use super::deploy::WaitFlags;
-use super::remote::RemoteFlags;
+use super::remote::TargetFlags;
 use super::units;
 use clap::{ArgGroup, Args, Subcommand};
 
@@ -10,11 +10,8 @@ pub struct AppOptions {
     /// The app's cluster [default: the name of the app, or all clusters for `list`]
     #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
     pub(crate) cluster: Option<String>,
-    /// Use the server on this host, even if `SOCIALWEB_GATEWAY` is set
-    #[arg(long, global = true, conflicts_with = "gateway", help_heading = "Connection")]
-    pub(crate) local: bool,
     #[command(flatten)]
-    pub(crate) remote: RemoteFlags,
+    pub(crate) target: TargetFlags,
     #[command(subcommand)]
     pub(crate) command: AppCommand,
 }

@@ -1,9 +1,7 @@
 //! Arguments of the `cluster` commands.
-//!
-//! They act on the server on this host, or on a *gateway*, the public API of a remote server.
 
 use super::access::{AccessCommand, CopyFlags, IsolationFlags};
-use super::remote::RemoteFlags;
+use super::remote::TargetFlags;
 use super::renting::ClusterMarketFlags;
 use super::units;
 use atproto::AtIdentifier;
@@ -17,11 +15,8 @@ const MAX_RUN_SECS: u32 = 86_400;
 
 #[derive(Args, Debug)]
 pub struct ClusterOptions {
-    /// Use the server on this host, even if `SOCIALWEB_GATEWAY` is set
-    #[arg(long, global = true, conflicts_with = "gateway", help_heading = "Connection")]
-    pub(crate) local: bool,
     #[command(flatten)]
-    pub(crate) remote: RemoteFlags,
+    pub(crate) target: TargetFlags,
     #[command(subcommand)]
     pub(crate) command: ClusterCommand,
 }
@@ -288,13 +283,13 @@ pub(crate) struct KubeconfigOptions {
     /// Merge it into this file (mode 0600) as the current context, instead of printing it
     #[arg(long, value_name = "FILE", help_heading = "Kubeconfig")]
     pub(crate) file: Option<PathBuf>,
-    /// How long the certificate is valid: from 10m to 7d, or from 1m to 24h on a gateway
+    /// How long the certificate is valid: from 1m to 24h, or to 7d for the operator
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds, help_heading = "Kubeconfig")]
     pub(crate) lifetime: u32,
     /// Make kubectl run this program for certificates, so that the kubeconfig has no key and does not expire
     #[arg(long, help_heading = "Kubeconfig")]
     pub(crate) exec: bool,
-    /// Request a certificate that is valid until it is revoked. Needs a gateway
+    /// Request a certificate that is valid until it is revoked
     #[arg(long, conflicts_with_all = ["exec", "lifetime"], help_heading = "Kubeconfig")]
     pub(crate) no_expiry: bool,
 }

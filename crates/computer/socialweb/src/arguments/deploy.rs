@@ -1,6 +1,6 @@
 //! Arguments of the `deploy` command.
 
-use super::remote::RemoteFlags;
+use super::remote::TargetFlags;
 use super::units;
 use clap::{Args, ValueEnum};
 use deploy::{Volume, syntax};
@@ -109,11 +109,8 @@ pub struct DeployOptions {
     pub(crate) no_wait: bool,
     #[command(flatten)]
     pub(crate) wait: WaitFlags,
-    /// Use the server on this host, even if `SOCIALWEB_GATEWAY` is set
-    #[arg(long, conflicts_with = "gateway", help_heading = "Connection")]
-    pub(crate) local: bool,
     #[command(flatten)]
-    pub(crate) remote: RemoteFlags,
+    pub(crate) target: TargetFlags,
 }
 
 #[derive(Args, Debug)]

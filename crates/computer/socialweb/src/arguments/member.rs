@@ -1,14 +1,14 @@
-//! The arguments of the `member` commands, which share an account on a gateway.
+//! The arguments of the `member` commands, which share an account.
 
-use super::remote::RemoteFlags;
-use atproto::AtIdentifier;
+use super::remote::TargetFlags;
+use atproto::{AtIdentifier, Did};
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 
 #[derive(Args, Debug)]
 pub struct MemberOptions {
     #[command(flatten)]
-    pub(crate) remote: RemoteFlags,
+    pub(crate) target: TargetFlags,
     #[command(subcommand)]
     pub(crate) command: MemberCommand,
 }
@@ -54,8 +54,8 @@ pub(crate) enum MemberCommand {
     Accounts,
     /// Select the account that later commands and the credential helper use
     Switch {
-        /// The owner's handle or DID [default: your own account]
-        #[arg(value_name = "HANDLE", value_parser = AtIdentifier::from_input)]
+        /// The owner's handle or DID, or `operator` [default: your own account]
+        #[arg(value_name = "HANDLE", value_parser = parse_owner)]
         owner: Option<AtIdentifier>,
     },
 }
@@ -69,4 +69,11 @@ pub(crate) enum Role {
     Edit,
     /// Also change settings, RBAC and members, and delete clusters
     Admin,
+}
+
+fn parse_owner(text: &str) -> anyhow::Result<AtIdentifier> {
+    if text == "operator" {
+        return Ok(Did::operator().into());
+    }
+    Ok(AtIdentifier::from_input(text)?)
 }

@@ -1,6 +1,6 @@
 //! Flags that select a gateway, and the arguments of the `login` and `logout` commands.
 //!
-//! A gateway is the public API of a remote server. Users log in to it with their AT Protocol user name (handle) or
+//! A gateway is the public API of a server. Users log in to it with their AT Protocol user name (handle) or
 //! permanent ID (DID).
 
 use super::existing_file;
@@ -46,6 +46,16 @@ impl RemoteFlags {
             _ => Ok(self.gateway.clone()),
         }
     }
+}
+
+// The flags of a command that can use the server on this host, or a gateway.
+#[derive(Args, Debug)]
+pub struct TargetFlags {
+    /// Use the server on this host, even if `SOCIALWEB_GATEWAY` is set
+    #[arg(long, global = true, conflicts_with = "gateway", help_heading = "Connection")]
+    pub(crate) local: bool,
+    #[command(flatten)]
+    pub(crate) remote: RemoteFlags,
 }
 
 #[derive(Args, Debug)]

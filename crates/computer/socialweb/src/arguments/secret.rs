@@ -1,18 +1,13 @@
 //! Arguments of the `secret` commands, which manage the versioned secrets in a cluster's vault.
-//!
-//! They act on the server on this host, or on a *gateway*, the public API of a remote server.
 
-use super::remote::RemoteFlags;
+use super::remote::TargetFlags;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 #[derive(Args, Debug)]
 pub struct SecretOptions {
-    /// Use the server on this host, even if `SOCIALWEB_GATEWAY` is set
-    #[arg(long, global = true, conflicts_with = "gateway", help_heading = "Connection")]
-    pub(crate) local: bool,
     #[command(flatten)]
-    pub(crate) remote: RemoteFlags,
+    pub(crate) target: TargetFlags,
     #[command(subcommand)]
     pub(crate) command: SecretCommand,
 }

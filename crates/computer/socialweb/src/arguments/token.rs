@@ -1,6 +1,6 @@
-//! The arguments of the `token` commands, which give pipelines limited access to an account on a gateway.
+//! The arguments of the `token` commands, which give pipelines limited access to an account.
 
-use super::remote::RemoteFlags;
+use super::remote::TargetFlags;
 use super::units;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -8,7 +8,7 @@ use serde::Serialize;
 #[derive(Args, Debug)]
 pub struct TokenOptions {
     #[command(flatten)]
-    pub(crate) remote: RemoteFlags,
+    pub(crate) target: TargetFlags,
     #[command(subcommand)]
     pub(crate) command: TokenCommand,
 }

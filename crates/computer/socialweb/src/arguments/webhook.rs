@@ -1,12 +1,12 @@
 //! Arguments of the `webhook` commands.
 
-use super::remote::RemoteFlags;
+use super::remote::TargetFlags;
 use clap::{Args, Subcommand};
 
 #[derive(Args, Debug)]
 pub struct WebhookOptions {
     #[command(flatten)]
-    pub(crate) remote: RemoteFlags,
+    pub(crate) target: TargetFlags,
     #[command(subcommand)]
     pub(crate) command: WebhookCommand,
 }

@@ -1,12 +1,13 @@
-//! The `app` commands, which operate the apps that `deploy` has created, on the local server or through a gateway.
+//! The `app` commands, which operate the apps that `deploy` has created.
 
 mod exec;
 mod logs;
 mod restore;
 mod run;
 
-use super::cluster::{Backend, connect_to_target};
-use super::deploy::{Target, Wait, list_cluster_apps, local_user};
+use super::cluster::Backend;
+use super::deploy::{Target, Wait};
+use super::target::{self, Change};
 use crate::arguments::app::{AppCommand, AppOptions, AppRestoreOptions};
 use crate::arguments::deploy::WaitFlags;
 use crate::output::{Format, StatusLine, table};
@@ -26,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs one of the commands.
 pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> Result<ExitCode> {
-    let AppOptions { cluster, local, remote, command } = options;
+    let AppOptions { cluster, target: flags, command } = options;
     let cluster_of = |app: &str| cluster.clone().unwrap_or_else(|| app.to_owned());
     let changed_cluster = match &command {
         AppCommand::Rollback { name, .. } | AppCommand::Delete { name, .. } | AppCommand::Run { name, .. } => {
@@ -36,7 +37,8 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
         AppCommand::Cancel { name } => Some(cluster_of(name)),
         _ => None,
     };
-    let backend = connect_to_target(paths, local, &remote, changed_cluster.as_deref()).await?;
+    let change = changed_cluster.as_deref().map_or(Change::None, Change::Cluster);
+    let backend = Backend::new(target::connect(paths, &flags, change).await?);
     if cluster.is_none() {
         check_default_cluster(&backend, &command).await?;
     }
@@ -61,14 +63,13 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
             })?
         }
         AppCommand::Restore(options) => {
-            restore::run(&Target::new(backend, cluster_of(&options.name)), paths, output, options).await?
+            restore::run(&Target::new(backend, cluster_of(&options.name)), output, options).await?
         }
         AppCommand::Rollback { name, to, with_secrets, no_wait, wait } => {
             let rollback = Rollback {
                 revision: *to,
                 with_secrets: *with_secrets,
                 timeout_seconds: Some(wait.timeout),
-                author: local_user(),
                 ..Rollback::default()
             };
             let wait = if *no_wait { None } else { Some(wait) };
@@ -99,36 +100,18 @@ async fn check_default_cluster(backend: &Backend, command: &AppCommand) -> Resul
     Ok(())
 }
 
-async fn read_list(backend: &Backend, cluster: Option<&str>) -> Result<AppList> {
-    match backend {
-        Backend::Gateway(session) => {
-            let call = Call::query(&gateway_nsid("listApps"));
-            session.call(&cluster.into_iter().fold(call, |call, name| call.param("cluster", name))).await
-        }
-        Backend::Local(_) => list_locally(backend, cluster).await,
-    }
-}
-
 async fn list(backend: &Backend, output: Format, cluster: Option<&str>) -> Result<()> {
-    let list = read_list(backend, cluster).await?;
+    let mut call = Call::query(&gateway_nsid("listApps"));
+    if let Some(name) = cluster {
+        call = call.param("cluster", name);
+    }
+    let list: AppList = backend.session.call(&call).await?;
     list.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
     let row = |app: &App| vec![app.name.clone(), app.cluster.clone(), state(app), describe_url(app)];
     output.print(&list, || match &list.apps[..] {
         [] if list.warnings.is_empty() => format!("no apps; create one with `{PROGRAM} deploy IMAGE`"),
         apps => printable(&table(&["NAME", "CLUSTER", "STATE", "URL"], &apps.iter().map(row).collect::<Vec<_>>())),
     })
-}
-
-async fn list_locally(backend: &Backend, cluster: Option<&str>) -> Result<AppList> {
-    let clusters = match cluster {
-        Some(name) => vec![backend.get(name).await?],
-        None => backend.list().await?,
-    };
-    let mut list = AppList::default();
-    for cluster in clusters.iter().filter(|cluster| cluster.metadata.deletion_timestamp.is_none()) {
-        list.add(cluster, list_cluster_apps(backend, cluster).await);
-    }
-    Ok(list)
 }
 
 pub(super) fn describe_pods(app: &App) -> String {

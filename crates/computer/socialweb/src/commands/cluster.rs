@@ -1,7 +1,6 @@
-//! The `cluster` commands, for the local server and for gateways.
+//! The `cluster` commands.
 //!
-//! A gateway is the public API of a remote server that the user has logged in to. `Backend` hides the difference. Most
-//! commands change a Cluster object and then poll its status until the change has taken effect.
+//! Most of them change a Cluster object and then poll its status until the change has taken effect.
 
 pub(super) mod access;
 mod backend;
@@ -16,32 +15,29 @@ mod rentals;
 mod retries;
 mod run;
 mod sleep;
-mod target;
 mod temporary;
 mod wake;
 pub mod workspace;
 
 pub(super) use backend::Backend;
-pub use backend::{connect, connect_inside, wait_for_server};
+pub use backend::client_inside;
 pub(super) use backups::{continuous_backup_start, restore_from_backup};
-pub(super) use target::has_local_server;
 pub(super) use wake::wake_and_wait;
 
+use super::target::{self, Change};
 use crate::arguments::access::CopyFlags;
-use crate::arguments::remote::RemoteFlags;
 use crate::arguments::renting::NodeProvider;
 use crate::arguments::{ClusterCommand, ClusterOptions, NodeFlags, Setting};
 use crate::output::{Format, Progress, StatusLine, table};
 use crate::paths::Paths;
 use crate::program::PROGRAM;
-use crate::remote::{Session, printable};
+use crate::remote::printable;
 use anyhow::{Result, bail, ensure};
 use api::{Cluster, ClusterSpec, ClusterStorage, NodeScaling};
 use deploy::isolation::Change as IsolationChange;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-use target::Target;
 use temporary::TemporaryCluster;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,7 +51,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs one of the commands.
 pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptions) -> Result<ExitCode> {
-    let backend = &select_backend(paths, &options).await?;
+    let backend = &Backend::new(target::connect(paths, &options.target, change_of(&options.command)).await?);
     if let ClusterCommand::Create { nodes, .. }
     | ClusterCommand::Update { nodes, .. }
     | ClusterCommand::Run { nodes, .. } = &mut options.command
@@ -65,49 +61,40 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
         }
         backend.directory().check_bidder_lists(&nodes.market.bidders, &nodes.market.denied_bidders).await?;
     }
-    let config = &options.remote.config;
+    let config = &options.target.remote.config;
     // Suggested commands must select the same target as this one.
-    let target_flag = match &options.remote.gateway {
+    let target_flag = match &options.target.remote.gateway {
         Some(gateway) => format!(" --gateway {gateway}"),
-        None if options.local => " --local".to_owned(),
+        None if options.target.local => " --local".to_owned(),
         None => String::new(),
     };
-    if let ClusterCommand::Create { nodes, .. }
-    | ClusterCommand::Update { nodes, .. }
-    | ClusterCommand::Run { nodes, .. } = &options.command
-        && let Backend::Local(client) = backend
-    {
-        rentals::warn_about_missing_owner(nodes.market.node_provider.map(NodeProvider::source));
-        if nodes.market.node_provider == Some(NodeProvider::Cloud) {
-            rentals::warn_about_missing_cloud(client).await;
-        }
-    }
     match options.command {
         ClusterCommand::Create { name, expires_after, nodes } => {
-            create(backend, paths, output, &name, &nodes, expires_after, &target_flag).await?
+            create(backend, output, &name, &nodes, expires_after, &target_flag).await?
         }
         ClusterCommand::Run { options, nodes } => {
             let copy = CopyFlags { access: nodes.access, isolation: options.isolation };
-            return Box::pin(run::run(backend, paths, options, requested_cluster(&nodes), copy)).await;
+            return Box::pin(run::run(backend, options, requested_cluster(&nodes), copy)).await;
         }
-        ClusterCommand::Load { name, images } => load::run(backend, paths, output, &name, &images).await?,
+        ClusterCommand::Load { name, images } => load::run(backend, output, &name, &images).await?,
         ClusterCommand::Update { name, nodes, isolation, reset } => {
             update(backend, output, &name, &nodes, isolation.change(), &reset).await?
         }
-        ClusterCommand::Fork(options) => copies::fork(backend, paths, output, options).await?,
-        ClusterCommand::Export(options) => copies::export(backend, paths, output, options).await?,
-        ClusterCommand::Import(options) => copies::import(backend, paths, output, options).await?,
-        ClusterCommand::Backups(options) => backups::list(backend, paths, output, options).await?,
-        ClusterCommand::Restore(options) => backups::restore(backend, paths, output, options).await?,
+        ClusterCommand::Fork(options) => copies::fork(backend, output, options).await?,
+        ClusterCommand::Export(options) => copies::export(backend, output, options).await?,
+        ClusterCommand::Import(options) => copies::import(backend, output, options).await?,
+        ClusterCommand::Backups(options) => backups::list(backend, output, options).await?,
+        ClusterCommand::Restore(options) => backups::restore(backend, output, options).await?,
         ClusterCommand::List => {
             let clusters = backend.list().await?;
             output.print(&clusters, || match clusters.as_slice() {
                 [] => "no clusters".to_owned(),
                 some => printable(&rows(some)),
             })?;
-            if let Backend::Gateway(session) = backend {
-                super::login::warn_about_sign_in(session, &clusters).await;
-                super::member::print_shared_notice(session).await;
+            // The operator neither signs in to rent nor is a member of another account.
+            if !backend.session.login.did.is_operator() {
+                super::login::warn_about_sign_in(&backend.session, &clusters).await;
+                super::member::print_shared_notice(&backend.session).await;
             }
         }
         ClusterCommand::Get { name } => {
@@ -122,59 +109,37 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
         ClusterCommand::Start { name } => start(backend, output, &name).await?,
         ClusterCommand::Sleep { name, no_wait } => sleep::run(backend, output, &name, no_wait).await?,
         ClusterCommand::Wake { name, no_wait } => wake::run(backend, output, &name, no_wait).await?,
-        ClusterCommand::Kubeconfig(options) => kubeconfigs::issue(backend, paths, config, output, options).await?,
+        ClusterCommand::Kubeconfig(options) => kubeconfigs::issue(backend, config, output, options).await?,
         ClusterCommand::ListKubeconfigs { name } => kubeconfigs::list(backend, output, &name).await?,
         ClusterCommand::RevokeKubeconfig { name, serial } => {
             kubeconfigs::revoke(backend, output, &name, &serial).await?
         }
         ClusterCommand::Credential(options) => exec_plugin::run(backend, config, options).await?,
         ClusterCommand::Delete { name, no_wait, yes, ignore_not_found, purge } => {
-            delete::run(backend, paths, output, &name, delete::Flags { no_wait, yes, ignore_not_found, purge }).await?
+            delete::run(backend, output, &name, delete::Flags { no_wait, yes, ignore_not_found, purge }).await?
         }
-        ClusterCommand::Purge(options) => backups::purge(backend, paths, output, options).await?,
+        ClusterCommand::Purge(options) => backups::purge(backend, output, options).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn select_backend(paths: &Paths, options: &ClusterOptions) -> Result<Backend> {
-    let changed_cluster = match &options.command {
+fn change_of(command: &ClusterCommand) -> Change<'_> {
+    match command {
         ClusterCommand::Delete { name, .. }
         | ClusterCommand::Sleep { name, .. }
-        | ClusterCommand::Stop { name, .. } => Some(name.as_str()),
-        ClusterCommand::Purge(options) => Some(options.name.as_str()),
+        | ClusterCommand::Stop { name, .. } => Change::Cluster(name),
+        ClusterCommand::Purge(options) => Change::Cluster(&options.name),
         ClusterCommand::Update { name, nodes, isolation, .. }
             if nodes.access.is_some() || isolation.change() != IsolationChange::default() =>
         {
-            Some(name.as_str())
+            Change::Cluster(name)
         }
-        _ => None,
-    };
-    connect_to_target(paths, options.local, &options.remote, changed_cluster).await
-}
-
-/// Connects to the local server or to a gateway, as the flags select. A destructive command passes `changed_cluster`,
-/// and then fails if the local server is only the default and that name could also mean a cluster on a gateway.
-pub(super) async fn connect_to_target(
-    paths: &Paths,
-    local: bool,
-    remote: &RemoteFlags,
-    changed_cluster: Option<&str>,
-) -> Result<Backend> {
-    // Clap misses a conflict between global flags on either side of the subcommand.
-    ensure!(!local || remote.gateway.is_none(), "--local cannot be used with --gateway");
-    let target = if local { Target::Local } else { target::select(paths, remote).await? };
-    match (target, changed_cluster) {
-        (Target::Gateway(login), _) => return Ok(Backend::Gateway(Box::new(Session::new(*login)?))),
-        (Target::LocalByDefault, Some(name)) => target::ensure_unambiguous(remote, name).await?,
-        (Target::LocalByDefault, None) => target::print_default_notice(remote),
-        (Target::Local, _) => {}
+        _ => Change::None,
     }
-    connect(paths).await.map(Backend::Local)
 }
 
 async fn create(
     backend: &Backend,
-    paths: &Paths,
     output: Format,
     name: &str,
     nodes: &NodeFlags,
@@ -187,9 +152,9 @@ async fn create(
         Some(lifetime_secs) => {
             let copy = CopyFlags::with_access(nodes.access);
             let request = TemporaryCluster { name: Some(name), lifetime_secs, settings, copy, ..Default::default() };
-            request.create(backend, paths).await?
+            request.create(backend).await?
         }
-        None => backend.create(name, settings, nodes.access).await?,
+        None => backend.create(name, &settings.spec, nodes.access).await?,
     };
     let cluster = wait_for_new_cluster(backend, name, created).await?;
     let elapsed = started.elapsed();
@@ -225,7 +190,7 @@ async fn start(backend: &Backend, output: Format, name: &str) -> Result<()> {
 }
 
 /// Waits until the cluster can start nodes.
-pub(super) async fn wait_until_ready(backend: &Backend, name: &str, cluster: Cluster) -> Result<Cluster> {
+async fn wait_until_ready(backend: &Backend, name: &str, cluster: Cluster) -> Result<Cluster> {
     let cluster = wait_until_ready_or_suspended(backend, name, cluster).await?;
     match suspension_message(name, &cluster) {
         Some(message) => bail!(message),
@@ -266,7 +231,7 @@ async fn wait_until_ready_or_suspended(backend: &Backend, name: &str, mut cluste
 }
 
 /// Fails with the operator's reason if the cluster is offline.
-pub(super) fn ensure_online(cluster: &Cluster) -> Result<()> {
+fn ensure_online(cluster: &Cluster) -> Result<()> {
     match cluster.offline_condition() {
         Some(offline) if cluster.is_offline() => bail!(printable(&offline.message)),
         _ => Ok(()),

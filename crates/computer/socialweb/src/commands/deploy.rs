@@ -1,6 +1,6 @@
 //! `deploy`: runs an image or a project in a cluster, waits until its URL answers, and prints that URL.
 //!
-//! The `deploy` crate builds the objects. For the local server it runs in this process, and otherwise in the gateway.
+//! The gateway builds the objects, with the `deploy` crate.
 
 mod command_output;
 mod images;
@@ -15,7 +15,8 @@ pub(super) use command_output::CommandOutput;
 pub(super) use target::{Target, list_cluster_apps};
 pub(super) use wait::{OUTAGE_TIMEOUT, Wait, is_outage};
 
-use super::cluster::{Backend, access, connect_to_target};
+use super::cluster::{Backend, access};
+use super::target::Change;
 use crate::arguments::deploy::DeployOptions;
 use crate::output::Format;
 use crate::paths::Paths;
@@ -69,7 +70,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
                 "note: the manifests may lack the image's volumes, which the server adds when a node has pulled it"
             );
         }
-        let deployed = target.deploy(paths, Run { dry_run: true, ..run }).await?;
+        let deployed = target.deploy(Run { dry_run: true, ..run }).await?;
         report_warnings(&deployed);
         let manifests = to_yaml(&deployed.objects);
         output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests)?;
@@ -77,11 +78,11 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     }
     // A mistake in the settings should not cost an upload.
     if source.is_uploaded() {
-        target.deploy(paths, Run { dry_run: true, ..run }).await?;
+        target.deploy(Run { dry_run: true, ..run }).await?;
     }
-    settings.image = source.upload(paths, &target.backend, &settings.name, options.architecture).await?;
+    settings.image = source.upload(&target.backend, &settings.name, options.architecture).await?;
     let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
-    let deployed = target.deploy(paths, run).await?;
+    let deployed = target.deploy(run).await?;
     report_cluster(&target.cluster, deployed.cluster_created, options.fork_of.as_deref(), deployed.expires_at);
     target.report_new_fork(&cluster_settings, deployed.cluster_created);
     report_objects(&deployed);
@@ -95,7 +96,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
         }
     } else if !options.no_wait {
         let wait = Wait { target: &target, name, deployed_at: deployed.deployed_at(), flags: &options.wait };
-        target.report_blocked(wait.run_with_command(paths, deployed.cluster_created).await).await?;
+        target.report_blocked(wait.run_with_command(deployed.cluster_created).await).await?;
     } else if url.is_none() && deployed.objects.iter().any(|object| object["kind"] == "Ingress") {
         eprintln!("warning: {}", deploy::NO_INGRESS);
     }
@@ -113,12 +114,12 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
 
 /// Connects to the server, and refuses a gateway that would ignore the protections of a run.
 async fn connect(paths: &Paths, options: &DeployOptions) -> Result<Backend> {
-    let backend = connect_to_target(paths, options.local, &options.remote, None).await?;
-    if let Backend::Gateway(session) = &backend {
+    let session = super::target::connect(paths, &options.target, Change::None).await?;
+    if !session.login.is_local() {
         let (_, stated) = session.describe().await?;
         ensure!(version::supports_deploy(stated), version::server_too_old(Version::current()));
     }
-    Ok(backend)
+    Ok(Backend::new(session))
 }
 
 /// A private cluster has its own note.
@@ -150,11 +151,6 @@ fn check_cluster_name(name: &str) -> Result<()> {
         "--cluster must have 1 to 63 lowercase letters, digits or hyphens, and no hyphen at either end"
     );
     Ok(())
-}
-
-/// The author of a release on the local server. A gateway names its caller instead.
-pub(super) fn local_user() -> Option<String> {
-    ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok())
 }
 
 /// Converts the flags. The image is not set yet.
@@ -196,7 +192,6 @@ fn settings(options: &DeployOptions, source: &Source) -> Result<Settings> {
     settings.command = (options.reset_command || !options.command.is_empty()).then(|| options.command.clone());
     settings.unset = options.unset.iter().cloned().collect();
     settings.timeout_seconds = Some(options.wait.timeout);
-    settings.author = local_user();
     settings.normalize_domains();
     Ok(settings)
 }

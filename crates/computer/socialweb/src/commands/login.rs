@@ -10,9 +10,9 @@ pub(super) use renting::warn_about_sign_in;
 
 use super::access_report::Report;
 use super::answers::Answers;
-use super::cluster::has_local_server;
 use super::sign_in_link;
-use crate::arguments::remote::{LoginOptions, LogoutOptions, RemoteFlags};
+use super::target::{self, Change, has_local_server};
+use crate::arguments::remote::{LoginOptions, LogoutOptions, TargetFlags};
 use crate::output::Format;
 use crate::paths::Paths;
 use crate::program::PROGRAM;
@@ -117,7 +117,7 @@ pub async fn ensure_login(
     loop {
         match connection.call(&poll).await {
             Ok(PollOutput::Approved { token, did, handle }) => {
-                let login = Login { gateway, certificate_authority: ca_pem, did, handle, token, owner_handle: None };
+                let login = Login { certificate_authority: ca_pem, handle, ..Login::new(gateway, did, token) };
                 store.save(&login)?;
                 return Ok(login);
             }
@@ -227,13 +227,16 @@ async fn end_other_sessions(output: Format, session: &Session, revoke_registry_t
 }
 
 /// Runs `whoami`.
-pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCode> {
-    let session = Session::new(flags.config.login_store()?.select(flags.selected_gateway()?.as_ref())?)?;
+pub(crate) async fn whoami(paths: &Paths, output: Format, flags: TargetFlags) -> Result<ExitCode> {
+    let session = target::connect(paths, &flags, Change::None).await?;
     let (mut account, gateway_version) = session.describe().await?;
     let gateway_version = gateway_version.map(|version| version.to_string());
     account["clientVersion"] = json!(Version::current().to_string());
     account["gatewayVersion"] = json!(gateway_version);
     account["gateway"] = json!(session.login.gateway);
+    if session.login.is_local() {
+        account["gateway"] = json!(std::fs::read_to_string(paths.gateway_url()?).ok().as_deref().map(str::trim));
+    }
     if let Some(owner) = session.login.owner() {
         account["selectedAccount"] = json!(owner);
         if let Some(usage) = get_usage(&session).await {
@@ -253,8 +256,10 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
             format!("did:          {}", text("did")),
             format!("gateway:      {}", text("gateway")),
             format!("versions:     client {}, gateway {}", Version::current(), text("gatewayVersion")),
-            format!("expires:      {}", text("expiresAt")),
         ];
+        if !session.login.is_local() {
+            lines.push(format!("expires:      {}", text("expiresAt")));
+        }
         if session.login.owner().is_none() {
             lines.extend(super::usage::summarize_quota(&account));
             lines.extend(super::usage::summarize_for_owner(&account["monthlyUsage"]));

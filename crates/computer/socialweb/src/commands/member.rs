@@ -1,10 +1,13 @@
-//! The `member` commands, which share an account on a gateway, and select a shared one.
+//! The `member` commands, which share an account, and select a shared one.
 
 use super::access_report::Report;
+use super::target::{self, Change};
+use crate::arguments::invitation::InvitationCommand;
 use crate::arguments::member::{MemberCommand, MemberOptions};
 use crate::output::{Format, table};
+use crate::paths::Paths;
 use crate::program::PROGRAM;
-use crate::remote::{LoginStore, Session, environment_token, gateway_nsid, printable};
+use crate::remote::{LoginStore, Session, account_name, environment_token, gateway_nsid, printable};
 use anyhow::{Context, Result, ensure};
 use atproto::xrpc::Call;
 use atproto::{AtIdentifier, Did, Handle};
@@ -46,9 +49,20 @@ struct Addition {
 }
 
 /// Runs `member`.
-pub(crate) async fn run(output: Format, MemberOptions { remote, command }: MemberOptions) -> Result<ExitCode> {
-    let store = remote.config.login_store()?;
-    let session = Session::new(store.select(remote.selected_gateway()?.as_ref())?)?;
+pub(crate) async fn run(paths: &Paths, output: Format, options: MemberOptions) -> Result<ExitCode> {
+    let MemberOptions { target: flags, command } = options;
+    let store = || flags.remote.config.login_store();
+    let session = match command {
+        // The operator is a member of no account, so these two always use a saved login.
+        MemberCommand::Accounts | MemberCommand::Switch { .. } => {
+            ensure!(!flags.local, "the operator is a member of no other account; omit --local");
+            Session::new(store()?.select(flags.remote.selected_gateway()?.as_ref())?)?
+        }
+        MemberCommand::List | MemberCommand::Invitation(InvitationCommand::List) => {
+            target::connect(paths, &flags, Change::None).await?
+        }
+        _ => target::connect(paths, &flags, Change::Account).await?,
+    };
     match command {
         MemberCommand::Add { member, role, cluster, adopt } => {
             let input = json!({"member": member, "role": role, "cluster": cluster, "adopt": adopt});
@@ -77,16 +91,17 @@ pub(crate) async fn run(output: Format, MemberOptions { remote, command }: Membe
                 "the member is removed, but some access may remain; the output lists it, and the clusters to check"
             );
             let mut login = session.login;
-            if scope.is_empty() && [login.account(), login.did.as_str()].contains(&member.to_string().as_str()) {
+            let has_left = scope.is_empty() && [login.account(), login.did.as_str()].contains(&&*member.to_string());
+            if has_left && !login.is_local() {
                 login.switch_to(None, None);
-                store.save(&login)?;
+                store()?.save(&login)?;
             }
         }
         MemberCommand::Accounts => {
             let memberships = memberships(&session).await?;
             output.print(&memberships, || printable(&render_memberships(&memberships)))?;
         }
-        MemberCommand::Switch { owner } => switch(output, &store, session, owner).await?,
+        MemberCommand::Switch { owner } => switch(output, &store()?, session, owner).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -131,7 +146,7 @@ async fn switch(output: Format, store: &LoginStore, session: Session, owner: Opt
 }
 
 fn display_name(did: &Did, handle: &Option<Handle>) -> String {
-    handle.as_ref().map_or(did.as_str(), Handle::as_str).to_owned()
+    account_name(did, handle.as_ref()).to_owned()
 }
 
 fn cell(text: &Option<String>, default: &str) -> String {

@@ -11,9 +11,9 @@ pub(crate) use push::{DefaultTag, push_archive, select_images};
 use crate::arguments::registry::{RegistryCommand, RegistryOptions};
 use crate::output::{Format, Progress, table};
 use crate::program::PROGRAM;
-use crate::remote::{GatewayUrl, Session, gateway_nsid, printable};
+use crate::remote::{GatewayUrl, Login, Session, gateway_nsid, printable, xrpc_error};
 use anyhow::{Context, Result, bail};
-use atproto::xrpc::{self, Call};
+use atproto::xrpc::Call;
 use gateway_protocol::wire_messages::is_image_in_use;
 use registry_protocol::{Image, ImageKind, Retention};
 use serde::{Deserialize, Serialize};
@@ -57,7 +57,7 @@ pub(crate) async fn run(output: Format, RegistryOptions { remote, command }: Reg
             let call = Call::procedure(&gateway_nsid("deleteImage")).json(&request);
             let session = Session::new(login)?;
             match session.call::<Value>(&call).await {
-                Err(error) if error.downcast_ref::<xrpc::Error>().is_some_and(is_image_in_use) => {
+                Err(error) if xrpc_error(&error).is_some_and(is_image_in_use) => {
                     bail!("{error}; deploy another image first, or pass --force")
                 }
                 result => result?,
@@ -73,8 +73,13 @@ pub(crate) async fn run(output: Format, RegistryOptions { remote, command }: Reg
 }
 
 /// Returns the `HOST[:PORT]` with which the names of the images on a gateway start.
-pub(crate) fn host(gateway: &GatewayUrl) -> String {
+fn host(gateway: &GatewayUrl) -> String {
     gateway_protocol::registry_hosts(gateway.as_url()).swap_remove(0)
+}
+
+/// Returns the host in the name of an uploaded image. The URL of the local server can change, so its images omit it.
+pub(crate) fn upload_host(login: &Login) -> String {
+    if login.is_local() { gateway_protocol::OWN_REGISTRY_HOST.to_owned() } else { host(&login.gateway) }
 }
 
 /// Removes the gateway's host from the start of an image name, if it is there.

@@ -4,10 +4,8 @@ use super::cluster::Backend;
 use crate::output::{Format, table};
 use crate::remote::{gateway_nsid, printable};
 use anyhow::Result;
-use api::Cluster;
-use api::requests::{HourlyCounts, LATENCY_BOUNDS_MS, LogEntry, RequestReport, SUBRESOURCE};
+use api::requests::{HourlyCounts, LATENCY_BOUNDS_MS, LogEntry, RequestReport};
 use atproto::xrpc::Call;
-use controller_runtime::{ApiKind, Client};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
@@ -17,18 +15,8 @@ const PERIODS: [(&str, i64); 3] = [("this hour", 1), ("24 hours", 24), ("7 days"
 /// Runs `cluster requests`.
 pub(super) async fn run(backend: &Backend, output: Format, name: &str, limit: usize) -> Result<()> {
     backend.get(name).await?;
-    let report = match backend {
-        Backend::Local(client) => read(client, name, limit).await?,
-        Backend::Gateway(session) => {
-            session.call(&Call::query(&gateway_nsid("getRequests")).param("name", name).param("limit", limit)).await?
-        }
-    };
-    print(output, &report)
-}
-
-pub async fn read(workspace: &Client, name: &str, limit: usize) -> Result<RequestReport> {
-    let path = format!("{}/{name}/{SUBRESOURCE}?limit={limit}", ApiKind::of::<Cluster>().path(""));
-    Ok(workspace.get_json(&path).await?)
+    let call = Call::query(&gateway_nsid("getRequests")).param("name", name).param("limit", limit);
+    print(output, &backend.session.call(&call).await?)
 }
 
 pub fn print(output: Format, report: &RequestReport) -> Result<()> {

@@ -1,10 +1,9 @@
 //! The `secret` commands, which manage the versioned secrets in a cluster's vault.
-//!
-//! The local server and a gateway (the public API of a remote server) have the same methods, with the same JSON.
 
 mod sources;
 
-use super::cluster::{Backend, connect_to_target};
+use super::cluster::Backend;
+use super::target::{Change, connect};
 use crate::arguments::secret::{SecretCommand, SecretName, SecretOptions, VersionSelection};
 use crate::output::{Format, table};
 use crate::paths::Paths;
@@ -21,7 +20,8 @@ use vault_protocol::encoding::{decode_data, encode_data};
 pub(crate) async fn run(paths: &Paths, output: Format, options: SecretOptions) -> Result<ExitCode> {
     let (cluster, path, is_write) = target(&options.command);
     path.map(validate_path).transpose()?;
-    let backend = connect_to_target(paths, options.local, &options.remote, is_write.then_some(cluster)).await?;
+    let change = if is_write { Change::Cluster(cluster) } else { Change::None };
+    let backend = Backend::new(connect(paths, &options.target, change).await?);
     // This request has a better error for a missing cluster.
     backend.get(cluster).await?;
     let vault = VaultClient { backend, cluster, path };
@@ -110,20 +110,14 @@ impl VaultClient<'_> {
         input["path"] = self.path.into();
         let fields = input.as_object_mut().context("the input is not an object")?;
         fields.retain(|_, value| !value.is_null());
-        match &self.backend {
-            Backend::Local(client) => {
-                let cluster = controller_runtime::encode(self.cluster);
-                let path = format!("/apis/{}/clusters/{cluster}/{}?method={method}", api::API_VERSION, api::VAULT);
-                Ok(client.post_json(&path, &input).await?)
-            }
-            Backend::Gateway(session) if method.starts_with("get") || method.starts_with("list") => {
-                let call = fields.iter().fold(Call::query(&gateway_nsid(method)), |call, (name, value)| {
-                    call.param(name, value.as_str().map_or_else(|| value.to_string(), str::to_owned))
-                });
-                session.call(&call).await
-            }
-            Backend::Gateway(session) => session.call(&Call::procedure(&gateway_nsid(method)).json(&input)).await,
-        }
+        let call = if method.starts_with("get") || method.starts_with("list") {
+            fields.iter().fold(Call::query(&gateway_nsid(method)), |call, (name, value)| {
+                call.param(name, value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+            })
+        } else {
+            Call::procedure(&gateway_nsid(method)).json(&input)
+        };
+        self.backend.session.call(&call).await
     }
 }
 

@@ -1,13 +1,15 @@
-//! The `token` commands, which give pipelines limited access to an account on a gateway.
+//! The `token` commands, which give pipelines limited access to an account.
 
+use super::target::{self, Change};
 use crate::arguments::remote::RemoteFlags;
 use crate::arguments::token::{Action, CreateOptions, TokenCommand, TokenOptions};
 use crate::output::{Format, table};
+use crate::paths::Paths;
 use crate::program::PROGRAM;
-use crate::remote::{Connection, Session, gateway_nsid, printable};
+use crate::remote::{Connection, Session, account_name, gateway_nsid, printable};
 use anyhow::{Context, Result, ensure};
-use atproto::Secret;
 use atproto::xrpc::Call;
+use atproto::{Did, Secret};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -51,7 +53,7 @@ struct Token {
 /// The owner or the member who has created a token or set the webhook.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Author {
-    did: String,
+    did: Did,
     #[serde(skip_serializing_if = "Option::is_none")]
     handle: Option<String>,
     #[serde(default)]
@@ -60,8 +62,8 @@ pub(super) struct Author {
 
 impl Author {
     pub(super) fn describe(&self) -> String {
-        let name = self.handle.as_ref().unwrap_or(&self.did);
-        if self.removed { format!("{name} (removed)") } else { name.clone() }
+        let name = self.handle.as_deref().unwrap_or(account_name(&self.did, None));
+        if self.removed { format!("{name} (removed)") } else { name.to_owned() }
     }
 }
 
@@ -72,16 +74,17 @@ struct Rule {
 }
 
 /// Runs `token`.
-pub(crate) async fn run(output: Format, TokenOptions { remote, command }: TokenOptions) -> Result<ExitCode> {
-    let session = || Session::new(remote.config.login_store()?.select(remote.selected_gateway()?.as_ref())?);
+pub(crate) async fn run(paths: &Paths, output: Format, options: TokenOptions) -> Result<ExitCode> {
+    let TokenOptions { target: flags, command } = options;
+    let session = |change| target::connect(paths, &flags, change);
     match command {
-        TokenCommand::Create(options) => create(output, &session()?, *options).await?,
+        TokenCommand::Create(options) => create(output, &session(Change::Account).await?, *options).await?,
         TokenCommand::List => {
-            let tokens = list(&session()?).await?;
+            let tokens = list(&session(Change::None).await?).await?;
             output.print(&tokens, || printable(&render(&tokens)))?;
         }
-        TokenCommand::Revoke { token } => revoke(output, &session()?, &token).await?,
-        TokenCommand::Exchange => exchange(output, &remote).await?,
+        TokenCommand::Revoke { token } => revoke(output, &session(Change::Account).await?, &token).await?,
+        TokenCommand::Exchange => exchange(output, &flags.remote).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

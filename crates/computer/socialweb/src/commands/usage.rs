@@ -12,17 +12,24 @@ pub(super) fn summarize_quota(quota: &Value) -> Vec<String> {
     if !quota["limits"].is_object() {
         return Vec::new();
     }
-    let usage = |field: &str, unit: u64| {
-        let [used, limit] = ["usage", "limits"].map(|part| quota[part][field].as_u64().unwrap_or(0).div_ceil(unit));
-        format!("{used} of {limit}")
-    };
-    vec![
-        format!("clusters:     {}", usage("clusters", 1)),
-        format!("nodes:        {}", usage("nodes", 1)),
-        format!("volumes:      {} MiB", usage("volumeBytes", 1 << 20)),
-        format!("API objects:  {} MiB", usage("apiBytes", 1 << 20)),
-        format!("memory:       {} MiB", usage("memoryBytes", 1 << 20)),
-    ]
+    let rows = [
+        ("clusters:", "clusters", 1, ""),
+        ("nodes:", "nodes", 1, ""),
+        ("volumes:", "volumeBytes", 1 << 20, " MiB"),
+        ("API objects:", "apiBytes", 1 << 20, " MiB"),
+        ("memory:", "memoryBytes", 1 << 20, " MiB"),
+    ];
+    let mut lines = Vec::new();
+    for (label, field, divisor, unit) in rows {
+        let amount = |part: &str| quota[part][field].as_u64().map(|value| value.div_ceil(divisor));
+        // The operator account has no limits, and its objects and memory are not counted.
+        match (amount("usage"), amount("limits")) {
+            (used, Some(limit)) => lines.push(format!("{label:14}{} of {limit}{unit}", used.unwrap_or(0))),
+            (Some(used), None) => lines.push(format!("{label:14}{used}{unit}")),
+            (None, None) => {}
+        }
+    }
+    lines
 }
 
 /// Returns the lines of `whoami` for the output of `getUsage`, or none if the gateway records no usage.

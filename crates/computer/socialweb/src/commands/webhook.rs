@@ -1,10 +1,12 @@
-//! The `webhook` commands, which manage the URL to which a gateway sends the notifications of the logged-in account.
+//! The `webhook` commands, which manage the URL to which the server sends an account's notifications.
 
+use super::target::{self, Change};
 use super::token::Author;
 use crate::arguments::webhook::{WebhookCommand, WebhookOptions};
 use crate::output::Format;
+use crate::paths::Paths;
 use crate::program::PROGRAM;
-use crate::remote::{Session, gateway_nsid, printable};
+use crate::remote::{gateway_nsid, printable};
 use anyhow::{Context, Result};
 use atproto::xrpc::Call;
 use serde::Deserialize;
@@ -15,8 +17,10 @@ use std::process::ExitCode;
 const MAX_INPUT_BYTES: u64 = 16 << 10;
 
 /// Runs one of the commands.
-pub(crate) async fn run(output: Format, WebhookOptions { remote, command }: WebhookOptions) -> Result<ExitCode> {
-    let session = Session::new(remote.config.login_store()?.select(remote.selected_gateway()?.as_ref())?)?;
+pub(crate) async fn run(paths: &Paths, output: Format, options: WebhookOptions) -> Result<ExitCode> {
+    let WebhookOptions { target: flags, command } = options;
+    let change = if matches!(command, WebhookCommand::Get) { Change::None } else { Change::Account };
+    let session = target::connect(paths, &flags, change).await?;
     match command {
         WebhookCommand::Set { url } => {
             let url = if url == "-" { read_line()? } else { url };

@@ -1,11 +1,15 @@
 //! The XRPC client for a gateway. It follows no redirects and uses no proxy, so a token reaches only that gateway.
 //!
-//! A gateway is the public API of a remote server. XRPC is the AT Protocol's convention for JSON over HTTP, in which
+//! A gateway is the public API of a server. XRPC is the AT Protocol's convention for JSON over HTTP, in which
 //! each method has a reverse-DNS name (NSID).
 
-use super::{GatewayUrl, Login};
+use super::connect::{CONNECT_TIMEOUT, retry_connect};
+use super::logins::LocalSocket;
+use super::{GatewayUrl, Login, printable};
+use crate::paths::Paths;
+use crate::program::local_server;
 use anyhow::{Context, Result, bail};
-use atproto::http::{Request, Response, append_path};
+use atproto::http::{ErrorKind, Request, Response, append_path};
 use atproto::xrpc::{self, Call};
 use atproto::{HttpClient, HttpOptions, Secret};
 use gateway_protocol::version::{self, Version};
@@ -13,11 +17,17 @@ use http::{HeaderMap, Method, StatusCode, header};
 use runtime::{Attempts, BackoffOptions};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const RATE_LIMIT_RETRIES: u32 = 5;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// One call of `deploy` makes many requests to a cluster, and waits for its volumes.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Enough for the Cluster objects of a large account, and for a log.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+const MAX_MESSAGE_CHARS: usize = 16 << 10;
 
 /// The full name of a cluster method.
 pub(crate) fn cluster_nsid(method: &str) -> String {
@@ -31,8 +41,28 @@ pub fn gateway_nsid(method: &str) -> String {
 
 /// The XRPC error name, if the gateway returned the error.
 pub(crate) fn error_name(error: &anyhow::Error) -> Option<&str> {
-    error.downcast_ref::<xrpc::Error>()?.name()
+    xrpc_error(error)?.name()
 }
+
+/// The failure of a call, if that has caused the error.
+pub(crate) fn xrpc_error(error: &anyhow::Error) -> Option<&xrpc::Error> {
+    error.downcast_ref::<Refusal>().map(|refusal| &refusal.error).or_else(|| error.downcast_ref())
+}
+
+/// An error response of the gateway. The user sees its message, without the name and the status.
+#[derive(Debug)]
+struct Refusal {
+    error: xrpc::Error,
+    message: String,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Refusal {}
 
 /// Reads the gateway's version from the headers of its response. A response from a proxy has none.
 pub(crate) fn gateway_version(headers: &HeaderMap) -> Option<Version> {
@@ -44,6 +74,7 @@ pub(crate) struct Connection {
     gateway: GatewayUrl,
     http: HttpClient,
     token: Option<Secret>,
+    socket: Option<LocalSocket>,
     /// Whether a response has shown that the gateway is not too old.
     is_supported: AtomicBool,
 }
@@ -51,10 +82,22 @@ pub(crate) struct Connection {
 impl Connection {
     /// Creates an unauthenticated client that also trusts the CAs in `ca_pem`.
     pub(crate) fn new(gateway: &GatewayUrl, ca_pem: Option<&str>) -> Result<Self> {
-        Self::with_options(gateway, ca_pem, HttpOptions::loopback())
+        Self::with_options(gateway, ca_pem, None, CALL_TIMEOUT)
     }
 
-    fn with_options(gateway: &GatewayUrl, ca_pem: Option<&str>, mut options: HttpOptions) -> Result<Self> {
+    fn with_options(
+        gateway: &GatewayUrl,
+        ca_pem: Option<&str>,
+        socket: Option<LocalSocket>,
+        timeout: Duration,
+    ) -> Result<Self> {
+        let mut options = HttpOptions {
+            unix_socket: socket.as_ref().map(|socket| socket.path.clone()),
+            connect_timeout: Some(CONNECT_TIMEOUT),
+            timeout,
+            max_response_bytes: MAX_RESPONSE_BYTES,
+            ..HttpOptions::loopback()
+        };
         if gateway.as_url().scheme() == "https" {
             // The user chose the gateway, so it may have a private address. This range includes IPv4.
             options.allowed_networks.push("::/0".parse()?);
@@ -67,7 +110,9 @@ impl Connection {
             gateway: gateway.clone(),
             http: HttpClient::new(options),
             token: None,
-            is_supported: AtomicBool::new(false),
+            // A server that is too old has no socket.
+            is_supported: AtomicBool::new(socket.is_some()),
+            socket,
         })
     }
 
@@ -104,8 +149,7 @@ impl Connection {
         }
         let probe = Call::query(&gateway_nsid(version::PROBE_QUERY));
         let request = probe.to_request(self.gateway.as_url());
-        let sent = self.http.send(self.authenticate(request.clone())).await;
-        let mut response = sent.map_err(|error| explain_failure(error.into()))?;
+        let mut response = self.send_once(&self.authenticate(request.clone())).await?;
         // An account that is at its limit must still be able to revoke its credentials.
         if response.status == StatusCode::TOO_MANY_REQUESTS {
             response = self.send_with_retries(request).await?;
@@ -135,25 +179,57 @@ impl Connection {
     /// Repeats a request while the gateway responds with 429, and returns the last response.
     async fn send_with_retries(&self, request: Request) -> Result<Response> {
         let attempt = || async {
-            match self.http.send(request.clone()).await {
+            match self.send_once(&request).await {
                 Ok(response) if response.status == 429 => Err(response),
                 result => Ok(result),
             }
         };
         let should_retry = |_: &Response, attempts: Attempts| attempts.failures <= RATE_LIMIT_RETRIES;
         match runtime::retry(BackoffOptions::constant(RETRY_INTERVAL), attempt, should_retry).await {
-            Ok(result) => result.map_err(|error| explain_failure(error.into())),
+            Ok(result) => result,
             Err(rate_limited) => Ok(rate_limited),
         }
     }
 
+    /// The gateway receives the request at most once.
+    async fn send_once(&self, request: &Request) -> Result<Response> {
+        let is_unsent = |error: &atproto::http::Error| matches!(error.kind, ErrorKind::Connect(_));
+        let sent = retry_connect(|| self.http.send(request.clone()), is_unsent).await;
+        sent.map_err(|error| match &self.socket {
+            Some(socket) => anyhow::Error::from(xrpc::Error::from(error)).context(describe_silence(socket)),
+            None => explain_failure(error.into()),
+        })
+    }
+
     fn explain(&self, error: xrpc::Error, response: &Response) -> anyhow::Error {
-        let origin = self.gateway.to_string();
         let stated = gateway_version(&response.headers);
-        match stated.and_then(|gateway| version::explain(&error, Version::current(), gateway, &origin)) {
-            Some(explanation) => anyhow::Error::from(error).context(explanation),
-            None => explain_failure(error),
+        let origin = self.gateway.to_string();
+        let Some(explanation) = stated.and_then(|stated| version::explain(&error, Version::current(), stated, &origin))
+        else {
+            return with_whole_message(error, response);
+        };
+        let error = with_whole_message(error, response);
+        if self.socket.is_some() {
+            return error.context("the running server has another version than this program; upgrade or restart it");
         }
+        error.context(explanation)
+    }
+}
+
+fn describe_silence(socket: &LocalSocket) -> String {
+    let holder = local_server().ok().and_then(|server| server.state_holder(&socket.state_dir));
+    format!("the control plane is not responding: {}", holder.as_deref().unwrap_or("the server has stopped"))
+}
+
+/// `xrpc` shortens a message to one line for logs, which can cut off its fix.
+fn with_whole_message(error: xrpc::Error, response: &Response) -> anyhow::Error {
+    let body: Value = response.json().unwrap_or_default();
+    match (error.name(), body["message"].as_str()) {
+        (Some(name), Some(message)) if name != "Unknown" => {
+            let message = printable(message).chars().take(MAX_MESSAGE_CHARS).collect();
+            Refusal { error, message }.into()
+        }
+        _ => explain_failure(error),
     }
 }
 
@@ -177,7 +253,7 @@ fn explain_failure(error: xrpc::Error) -> anyhow::Error {
     anyhow::Error::from(error).context(explanation)
 }
 
-/// A client that authenticates with a saved login.
+/// A client that acts as the account of a login.
 pub struct Session {
     pub login: Login,
     connection: Connection,
@@ -185,14 +261,22 @@ pub struct Session {
 
 impl Session {
     pub fn new(login: Login) -> Result<Self> {
-        Self::with_timeout(login, HttpOptions::default().timeout)
+        Self::with_timeout(login, CALL_TIMEOUT)
+    }
+
+    /// Waits until the server of this host responds, and returns the operator's session.
+    pub async fn local(paths: &Paths) -> Result<Self> {
+        let socket = local_server()?.wait_for_socket(paths).await?;
+        Self::new(Login::local(paths.state()?, socket))
     }
 
     /// Creates a client whose requests may take up to `timeout`.
     pub fn with_timeout(login: Login, timeout: Duration) -> Result<Self> {
-        let options = HttpOptions { timeout, ..HttpOptions::loopback() };
-        let mut connection = Connection::with_options(&login.gateway, login.certificate_authority.as_deref(), options)?;
-        connection.token = Some(login.token.clone());
+        let ca_pem = login.certificate_authority.as_deref();
+        let mut connection = Connection::with_options(&login.gateway, ca_pem, login.socket.clone(), timeout)?;
+        if !login.is_local() {
+            connection.token = Some(login.token.clone());
+        }
         Ok(Self { connection, login })
     }
 

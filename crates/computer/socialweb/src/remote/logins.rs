@@ -1,6 +1,6 @@
 //! Stores one login per gateway in the user's configuration directory.
 //!
-//! A gateway is the public API of a remote server. A login holds its session token, and the user's permanent AT
+//! A gateway is the public API of a server. A login holds its session token, and the user's permanent AT
 //! Protocol ID (DID) and user name (handle).
 
 use super::GatewayUrl;
@@ -9,6 +9,7 @@ use crate::program::PROGRAM;
 use anyhow::{Context, Result, bail, ensure};
 use atproto::{Did, Handle, Secret, sha256_base64url};
 use durable_files::{AtomicFile, Durability};
+use reqwest::RequestBuilder;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::{ErrorKind, IsTerminal};
@@ -31,12 +32,47 @@ pub struct Login {
     /// The handle of the selected account's owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_handle: Option<Handle>,
+    /// Only the login of the local server has it, and that one is never saved.
+    #[serde(skip)]
+    pub(crate) socket: Option<LocalSocket>,
+}
+
+/// The Unix socket on which the server of this host serves the operator account without a credential.
+#[derive(Clone, Debug)]
+pub(crate) struct LocalSocket {
+    pub(crate) state_dir: PathBuf,
+    pub(crate) path: PathBuf,
+}
+
+/// The name with which the user sees an account.
+pub(crate) fn account_name<'a>(did: &'a Did, handle: Option<&'a Handle>) -> &'a str {
+    if did.is_operator() { "operator" } else { handle.map_or(did.as_str(), Handle::as_str) }
 }
 
 impl Login {
+    pub(crate) fn new(gateway: GatewayUrl, did: Did, token: Secret) -> Self {
+        Self { gateway, certificate_authority: None, did, handle: None, token, owner_handle: None, socket: None }
+    }
+
+    /// The operator's login to the server that listens on the socket at `path`.
+    pub(crate) fn local(state_dir: PathBuf, path: PathBuf) -> Self {
+        let gateway = "http://localhost".parse().expect("the URL is constant and valid");
+        Self { socket: Some(LocalSocket { state_dir, path }), ..Self::new(gateway, Did::operator(), Secret::new("")) }
+    }
+
+    /// Whether this is the operator's login to the server of this host.
+    pub(crate) fn is_local(&self) -> bool {
+        self.socket.is_some()
+    }
+
+    /// Adds the token to a request, unless the socket authenticates it.
+    pub(crate) fn authorize(&self, request: RequestBuilder) -> RequestBuilder {
+        if self.is_local() { request } else { request.bearer_auth(self.token.expose()) }
+    }
+
     /// The handle, or else the DID.
     pub fn account(&self) -> &str {
-        self.handle.as_ref().map_or(self.did.as_str(), Handle::as_str)
+        account_name(&self.did, self.handle.as_ref())
     }
 
     /// The owner of the selected account, unless that is the user's own.
@@ -47,7 +83,7 @@ impl Login {
     /// The handle or the DID of the account that commands use.
     pub(crate) fn selected_account(&self) -> String {
         match self.owner() {
-            Some(owner) => self.owner_handle.as_ref().map_or_else(|| owner.to_string(), Handle::to_string),
+            Some(owner) => account_name(&owner, self.owner_handle.as_ref()).to_owned(),
             None => self.account().to_owned(),
         }
     }
@@ -66,7 +102,8 @@ impl Login {
         if gateway_protocol::token_account(self.token.expose()).is_some() {
             return format!("{} does not accept {TOKEN_VARIABLE}; create another with `token create`", self.gateway);
         }
-        format!("not logged in; run `{PROGRAM} login {} --gateway {}`", self.account(), self.gateway)
+        let account = if self.did.is_operator() { String::new() } else { format!(" {}", self.account()) };
+        format!("not logged in; run `{PROGRAM} login{account} --gateway {}`", self.gateway)
     }
 }
 
@@ -125,14 +162,7 @@ impl LoginStore {
             let did = gateway_protocol::token_account(token.expose())
                 .with_context(|| format!("{TOKEN_VARIABLE} is not a token from `token create` or `token exchange`"))?;
             let certificate_authority = self.get(gateway)?.and_then(|login| login.certificate_authority);
-            return Ok(Login {
-                gateway: gateway.clone(),
-                certificate_authority,
-                did,
-                handle: None,
-                token,
-                owner_handle: None,
-            });
+            return Ok(Login { certificate_authority, ..Login::new(gateway.clone(), did, token) });
         }
         if let Some(gateway) = gateway {
             return self.get(gateway)?.with_context(|| {

@@ -3,7 +3,7 @@
 use super::secret::{self, RecoveredKeys};
 use super::{INCOMPLETE_EXIT_CODE, warn_of};
 use crate::arguments::backup::{BackupCommand, RepositoryFlags};
-use crate::commands::transfer::TransferClient;
+use crate::commands::root::Transfers;
 use crate::output::{Format, StatusLine, table};
 use crate::paths::Paths;
 use crate::remote::printable;
@@ -91,9 +91,9 @@ pub(super) async fn call(
     operation: &str,
     parameters: &[(&str, &str)],
 ) -> Result<Value> {
-    crate::commands::cluster::connect(paths).await?;
+    crate::commands::root::connect(paths).await?;
     let _status = StatusLine::start(activity);
-    TransferClient::local(paths)?.call(method, operation, parameters).await
+    Transfers::new(paths)?.call(method, operation, parameters).await
 }
 
 async fn create(paths: &Paths, output: Format, parameters: &[(&str, &str)]) -> Result<ExitCode> {

@@ -32,7 +32,7 @@ pub(super) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     let mut response = call(paths, "listing the backups", Method::GET, "backups", &[]).await?;
     let Listing { mut backups, unreadable, .. } = from_value(response["listing"].take())?;
     backups.retain(|info| response["server"] == server_of(&info.id));
-    let client = crate::commands::cluster::connect(paths).await?;
+    let client = crate::commands::root::connect(paths).await?;
     let workspaces: Vec<Workspace> = client.list("", &ListOptions::default()).await?;
 
     let mut timelines = take_timelines(&mut response)?;

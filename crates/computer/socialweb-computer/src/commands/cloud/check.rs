@@ -3,7 +3,7 @@
 mod pod;
 
 use super::{REPORT_PATH, list_through_server};
-use crate::commands::cluster::{connect, connect_inside};
+use crate::commands::root::{connect, connect_inside};
 use crate::commands::signals::Signals;
 use crate::output::{Format, Progress};
 use crate::paths::Paths;

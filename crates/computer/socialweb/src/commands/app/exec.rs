@@ -1,10 +1,10 @@
 //! `app exec`: runs a command in a ready Pod of an app, over the `v5.channel.k8s.io` protocol of the cluster's API.
 
-use crate::commands::cluster::{Backend, wake_and_wait};
+use crate::commands::cluster::wake_and_wait;
 use crate::commands::deploy::Target;
 use crate::commands::stdio::{self, Chunk, Output, RawMode};
 use crate::kubeconfig::Access;
-use crate::remote::printable;
+use crate::remote::{printable, retry_connect};
 use anyhow::{Context, Result, anyhow, bail};
 use atproto::Url;
 use bytes::Bytes;
@@ -45,7 +45,7 @@ pub(super) async fn run(target: &Target, name: &str, command: &[String], no_tty:
         relay(socket.context("the cluster's API has not responded")??, has_terminal).await
     };
     let result = session.await;
-    if let (Backend::Gateway(_), Some(serial)) = (&target.backend, &issued.serial)
+    if let Some(serial) = &issued.serial
         && let Err(error) = target.backend.revoke_kubeconfig(&target.cluster, serial).await
     {
         stdio::note(&printable(&format!("warning: cannot revoke the kubeconfig {serial} of this session: {error:#}")));
@@ -89,7 +89,8 @@ async fn connect(access: &Access, url: Url) -> Result<WebSocketStream<impl Strea
     let key = access.credential.key.as_bytes();
     let config = tls::client_with_certificate(trusted, certificate, key).map_err(anyhow::Error::from_boxed)?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let stream = TcpStream::connect((host, url.port_or_known_default().unwrap_or_default())).await;
+    let port = url.port_or_known_default().unwrap_or_default();
+    let stream = retry_connect(|| TcpStream::connect((host, port)), |_| true).await;
     let stream = stream.with_context(|| format!("cannot reach the cluster's API at {}", access.url))?;
     stream.set_nodelay(true)?;
     let stream = tls::connect(config, host, stream).await.map_err(anyhow::Error::from_boxed)?;

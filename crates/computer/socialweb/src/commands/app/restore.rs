@@ -5,24 +5,22 @@ use crate::arguments::app::AppRestoreOptions;
 use crate::commands::cluster::{restore_from_backup, wake_and_wait};
 use crate::commands::deploy::{Target, Wait};
 use crate::output::Format;
-use crate::paths::Paths;
 use crate::remote::printable;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-pub(super) async fn run(target: &Target, paths: &Paths, output: Format, options: &AppRestoreOptions) -> Result<()> {
+pub(super) async fn run(target: &Target, output: Format, options: &AppRestoreOptions) -> Result<()> {
     let name = &options.name;
     let cluster = &target.cluster;
     let backend = &target.backend;
     if !options.all_apps && backend.find(cluster).await?.is_some() {
-        let list = super::read_list(backend, Some(cluster)).await?;
-        ensure!(list.warnings.is_empty(), "{}", printable(&list.warnings.join("; ")));
+        let apps = target.list_apps().await?;
         let app = target.find_app(name).await?.with_context(|| {
             format!(
                 "the cluster {cluster} has no app {name:?} now; pass --all-apps to restore the whole cluster anyway"
             )
         })?;
-        let mut others: Vec<String> = list.apps.into_iter().map(|app| app.name).filter(|other| other != name).collect();
+        let mut others: Vec<String> = apps.into_iter().map(|app| app.name).filter(|other| other != name).collect();
         if others.is_empty() && app.other_volumes > 0 {
             others.push(format!("volumes that {name} does not mount"));
         }
@@ -40,7 +38,7 @@ pub(super) async fn run(target: &Target, paths: &Paths, output: Format, options:
         in_place: true,
         ..ClusterRestoreOptions::default()
     };
-    let (restored, summary) = restore_from_backup(backend, paths, restore).await?;
+    let (restored, summary) = restore_from_backup(backend, restore).await?;
     eprintln!("{summary}");
     let serve = async {
         let details = target.find_app(name).await?.with_context(|| format!("the backup has no app {name:?}"))?;

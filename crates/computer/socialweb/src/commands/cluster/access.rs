@@ -54,7 +54,7 @@ pub(super) async fn run(backend: &Backend, output: Format, command: AccessComman
         }
         AccessCommand::Token { name } => {
             let cluster = backend.get(&name).await?;
-            let token = operations::visit_token(backend, &cluster, operations::VISIT_TOKEN_LIFETIME_SECS).await?;
+            let token = operations::visit_token(backend, &cluster).await?;
             output.print(&token, || printable(&token.token))
         }
         AccessCommand::Policy { private_previews } => policy(backend, output, private_previews).await,
@@ -81,9 +81,7 @@ pub(crate) async fn print_visit_note(backend: &Backend, name: &str) {
         return;
     }
     eprintln!("the cluster {name} is private");
-    if matches!(backend, Backend::Gateway(_)) {
-        eprintln!("  members:   open the URL, and sign in");
-    }
+    eprintln!("  members:   open the URL, and sign in");
     eprintln!("  guests:    `{PROGRAM} cluster access create-link {name} LABEL` prints a share link");
     eprintln!("  programs:  `{PROGRAM} cluster access token {name}` prints a value for the header Socialweb-Access");
 }
@@ -128,7 +126,8 @@ fn check_site_url(cluster: &Cluster, url: Url) -> Result<String> {
 async fn default_site_url(backend: &Backend, cluster: &Cluster) -> Result<String> {
     let subdomain_url = subdomain_url(cluster)?;
     // The apps of a stopped cluster cannot be listed.
-    let mut apps = list_cluster_apps(backend, cluster).await.unwrap_or_default();
+    let mut apps =
+        list_cluster_apps(backend, cluster.metadata.name.as_deref().unwrap_or_default()).await.unwrap_or_default();
     if !cluster.is_private() {
         apps.retain(|app| app.has_private_url);
     }
@@ -182,16 +181,13 @@ async fn policy(backend: &Backend, output: Format, private_previews: Option<bool
         private_previews: bool,
         public_previews: Vec<String>,
     }
-    let Backend::Gateway(session) = backend else {
-        bail!("only an account on a gateway has a policy; pass --gateway, or use --access private for each preview");
-    };
     let call = match private_previews {
         Some(is_required) => {
             Call::procedure(&gateway_nsid("updateAccessPolicy")).json(&json!({"privatePreviews": is_required}))
         }
         None => Call::query(&gateway_nsid("getAccessPolicy")),
     };
-    let policy: Policy = session.call(&call).await?;
+    let policy: Policy = backend.session.call(&call).await?;
     let text = if policy.private_previews {
         "new copies and new clusters with an expiry are private"
     } else {

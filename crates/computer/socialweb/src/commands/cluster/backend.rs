@@ -1,43 +1,31 @@
-//! Operations on clusters, through the local server's API or a gateway.
-//!
-//! The `cluster` commands call these. Locally, they edit Cluster objects in the *root workspace*, the operator's
-//! Kubernetes-style management API. A gateway is the public API of a remote server. It has queries (GET) and procedures
-//! (POST), whose full names (NSIDs) the `*_nsid` functions build.
+//! Operations on the clusters of a session's account.
 
 use super::retries::RetryingTransport;
 use crate::account_names::Directory;
 use crate::arguments::access::CopyFlags;
-use crate::kubeconfig::{self, Access};
-use crate::output::Progress;
-use crate::paths::Paths;
+use crate::kubeconfig::Access;
 use crate::program::PROGRAM;
-use crate::remote::{Session, cluster_nsid, error_name, gateway_nsid};
-use anyhow::{Context, Result, bail, ensure};
-use api::access::{AccessMode, MODE_ANNOTATION};
-use api::{API_VERSION, Cluster};
+use crate::remote::{Session, cluster_nsid, error_name, field, gateway_nsid, printable};
+use anyhow::{Context, Result, ensure};
+use api::access::AccessMode;
+use api::{Cluster, ClusterSpec};
 use atproto::xrpc::Call;
-use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, HttpOptions, HttpTransport, ListOptions, Patch};
-use gateway_protocol::version::{self, Version};
+use controller_runtime::{Client, HttpOptions, HttpTransport};
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long to wait for a server to lock its state directory.
-const LAUNCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for a response from a server that has done so.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// The shortest lifetime of a certificate that the local server accepts.
-pub(super) const MIN_LOCAL_LIFETIME_SECS: u32 = 600;
-const GATEWAY_LIFETIME_SECS: RangeInclusive<u32> = 60..=86_400;
+/// The lifetime of a certificate that a command uses itself.
+pub(super) const SHORT_LIFETIME_SECS: u32 = 600;
+/// A call returns only when a fork has all of its data.
+const FORK_TIMEOUT: Duration = Duration::from_secs(3600);
+const FORK_QUEUE_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub(crate) enum Backend {
-    /// The operator's client for the root workspace.
-    Local(Client),
-    Gateway(Box<Session>),
+pub(crate) struct Backend {
+    pub(crate) session: Session,
 }
 
 /// A newly issued client certificate.
@@ -49,9 +37,9 @@ pub(crate) struct Issued {
     pub(crate) not_after: Option<Timestamp>,
 }
 
-/// Creates a client for the objects inside `cluster`, where neither the operator's credential nor a gateway's session is
+/// Creates a client for the objects inside `cluster`, where neither the operator's credential nor a session is
 /// valid.
-pub(super) fn client_inside(cluster: &Cluster, access: Access) -> Result<Client> {
+pub fn client_inside(cluster: &Cluster, access: Access) -> Result<Client> {
     let url = cluster.status.url.as_deref().unwrap_or_default();
     let (origin, cluster_path) = url.split_once("/clusters/").context("the cluster has no URL yet")?;
     let mut options = HttpOptions::new(origin, access.ca_pem);
@@ -73,38 +61,29 @@ pub(super) struct KubeconfigRecord {
 }
 
 impl Backend {
-    pub(super) fn directory(&self) -> Directory<'_> {
-        match self {
-            Self::Local(_) => Directory::None,
-            Self::Gateway(session) => Directory::Gateway(session),
-        }
+    pub(crate) fn new(session: Session) -> Self {
+        Self { session }
     }
 
-    pub(crate) async fn list(&self) -> Result<Vec<Cluster>> {
-        match self {
-            Self::Local(client) => Ok(client.list("", &ListOptions::default()).await?),
-            Self::Gateway(session) => {
-                field(&session.call(&Call::query(&gateway_nsid("listClusterDetails"))).await?, "clusters")
-            }
-        }
+    pub(super) fn directory(&self) -> Directory<'_> {
+        Directory::Gateway(&self.session)
+    }
+
+    pub(super) async fn list(&self) -> Result<Vec<Cluster>> {
+        field(&self.session.call(&Call::query(&gateway_nsid("listClusterDetails"))).await?, "clusters")
     }
 
     pub(crate) async fn find(&self, name: &str) -> Result<Option<Cluster>> {
-        match self {
-            Self::Local(client) => Ok(client.get("", name).await?),
-            Self::Gateway(session) => {
-                match session.call(&Call::query(&gateway_nsid("getCluster")).param("name", name)).await {
-                    Err(error) if error_name(&error) == Some("ClusterNotFound") => Ok(None),
-                    response => field(&response?, "cluster").map(Some),
-                }
-            }
+        match self.session.call(&Call::query(&gateway_nsid("getCluster")).param("name", name)).await {
+            Err(error) if error_name(&error) == Some("ClusterNotFound") => Ok(None),
+            response => field(&response?, "cluster").map(Some),
         }
     }
 
     /// Like [`Self::find`], and also returns `None` if the user is a member who cannot see the cluster. The gateway does
     /// not tell such a member whether it exists.
-    pub(super) async fn find_visible(&self, name: &str) -> Result<Option<Cluster>> {
-        let is_member = matches!(self, Self::Gateway(session) if session.login.owner().is_some());
+    pub(crate) async fn find_visible(&self, name: &str) -> Result<Option<Cluster>> {
+        let is_member = self.session.login.owner().is_some();
         match self.find(name).await {
             Err(error) if is_member && error_name(&error) == Some("Forbidden") => Ok(None),
             found => found,
@@ -118,114 +97,69 @@ impl Backend {
     }
 
     /// Creates a cluster. Fails if it exists.
-    pub(super) async fn create(&self, name: &str, requested: Cluster, access: Option<AccessMode>) -> Result<Cluster> {
-        match self {
-            Self::Local(client) => {
-                let mut cluster = Cluster {
-                    api_version: API_VERSION.to_owned(),
-                    kind: "Cluster".to_owned(),
-                    metadata: ObjectMeta { name: Some(name.to_owned()), ..requested.metadata },
-                    ..requested
-                };
-                if access == Some(AccessMode::Private) {
-                    cluster.set_access_mode(AccessMode::Private);
-                }
-                Ok(client.create(&cluster).await?)
-            }
-            Self::Gateway(session) => {
-                // `createCluster` accepts an existing cluster, and takes no `spec`.
-                ensure!(self.find(name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
-                let mut input = json!({"name": name});
-                CopyFlags::with_access(access).add_to(&mut input);
-                procedure(session, "createCluster", input).await?;
-                if requested == Cluster::default() {
-                    return self.get(name).await;
-                }
-                let configured = self.patch_spec(name, serde_json::json!(requested.spec)).await;
-                if let Err(error) = &configured {
-                    // Otherwise the cluster could be used without its settings, such as a restrictive market policy.
-                    procedure(session, "deleteCluster", json!({"name": name})).await.with_context(|| {
-                        format!("{error:#}; cluster {name:?} has default settings, and could not be deleted again")
-                    })?;
-                }
-                configured
-            }
+    pub(super) async fn create(&self, name: &str, spec: &ClusterSpec, access: Option<AccessMode>) -> Result<Cluster> {
+        // An older gateway accepts an existing cluster, ignores `spec`, and returns no `cluster`.
+        ensure!(self.find(name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
+        let mut input = json!({"name": name, "spec": spec});
+        CopyFlags::with_access(access).add_to(&mut input);
+        let output = self.procedure("createCluster", input).await?;
+        if output["cluster"].is_object() {
+            return configured_cluster(&output);
         }
+        if *spec == ClusterSpec::default() {
+            return self.get(name).await;
+        }
+        let configured = self.patch_spec(name, json!(spec)).await;
+        if let Err(error) = &configured {
+            // Otherwise the cluster could be used without its settings, such as a restrictive market policy.
+            self.delete_if_present(name).await.with_context(|| {
+                format!("{error:#}; cluster {name:?} has default settings, and could not be deleted again")
+            })?;
+        }
+        configured
     }
 
     /// Applies a JSON merge patch to a cluster's `spec`.
     pub(super) async fn patch_spec(&self, name: &str, patch: Value) -> Result<Cluster> {
-        match self {
-            Self::Local(client) => Ok(client.patch("", name, &Patch::Merge(json!({"spec": patch}))).await?),
-            Self::Gateway(session) => {
-                let call = Call::procedure(&gateway_nsid("updateCluster")).json(&json!({"name": name, "spec": patch}));
-                field(&session.call(&call).await?, "cluster")
-            }
-        }
+        let call = Call::procedure(&gateway_nsid("updateCluster")).json(&json!({"name": name, "spec": patch}));
+        configured_cluster(&self.session.call(&call).await?)
     }
 
     pub(super) async fn set_running(&self, name: &str, running: bool) -> Result<()> {
-        match self {
-            Self::Local(_) => self.patch_spec(name, json!({"running": running})).await.map(drop),
-            Self::Gateway(session) => {
-                let method = if running { "controlPlaneUp" } else { "controlPlaneDown" };
-                procedure(session, method, json!({"name": name})).await.map(drop)
-            }
-        }
+        let method = if running { "controlPlaneUp" } else { "controlPlaneDown" };
+        self.procedure(method, json!({"name": name})).await.map(drop)
     }
 
-    pub(super) async fn delete(&self, name: &str) -> Result<()> {
-        match self {
-            Self::Local(client) => Ok(client.delete::<Cluster>("", name, &DeleteOptions::default()).await?),
-            Self::Gateway(session) => procedure(session, "deleteCluster", json!({"name": name})).await.map(drop),
-        }
-    }
-
-    /// Like [`Self::delete`], and succeeds if the cluster is gone, for example because it has just expired.
+    /// Also succeeds if the cluster is gone, for example because it has just expired.
     pub(super) async fn delete_if_present(&self, name: &str) -> Result<()> {
-        let is_not_found = |error: &anyhow::Error| {
-            error_name(error) == Some("ClusterNotFound")
-                || error.downcast_ref::<ClientError>().is_some_and(ClientError::is_not_found)
-        };
-        match self.delete(name).await {
-            Err(error) if is_not_found(&error) => Ok(()),
-            result => result,
+        match self.procedure("deleteCluster", json!({"name": name})).await {
+            Err(error) if error_name(&error) == Some("ClusterNotFound") => Ok(()),
+            result => result.map(drop),
         }
     }
 
-    /// The name of a cluster's kubeconfig context.
+    /// The name of a cluster's kubeconfig context. Cluster names are unique only within an account.
     pub(super) fn context_name(&self, name: &str) -> String {
-        match self {
-            Self::Local(_) => name.to_owned(),
-            // Cluster names are unique only within an account.
-            Self::Gateway(session) => format!("{name}.{}", session.login.selected_account()),
-        }
+        let login = &self.session.login;
+        if login.is_local() { name.to_owned() } else { format!("{name}.{}", login.selected_account()) }
+    }
+
+    /// The name of the user in a kubeconfig.
+    pub(super) fn user_name(&self) -> &'static str {
+        if self.session.login.is_local() { "admin" } else { "owner" }
     }
 
     /// Issues a client certificate. Without a lifetime, it does not expire.
     pub(crate) async fn issue(&self, name: &str, lifetime_secs: Option<u32>) -> Result<Issued> {
-        let output = match self {
-            Self::Local(client) => {
-                let seconds = lifetime_secs.context("--no-expiry needs a gateway; use --exec instead")?;
-                let body =
-                    json!({"apiVersion": API_VERSION, "kind": "Kubeconfig", "spec": {"expirationSeconds": seconds}});
-                let clusters = client.dynamic(ApiKind::of::<Cluster>());
-                field(&clusters.create_subresource("", name, api::KUBECONFIG, &body).await?, "status")?
-            }
-            Self::Gateway(session) => {
-                ensure!(
-                    lifetime_secs.is_none_or(|seconds| GATEWAY_LIFETIME_SECS.contains(&seconds)),
-                    "on a gateway, --lifetime must be from 1m to 24h; for longer access, use --exec or --no-expiry"
-                );
-                // This check also keeps `getKubeconfig` from creating a missing cluster.
-                ensure!(
-                    self.get(name).await?.is_running(),
-                    "cluster {name:?} is stopped; start it with `cluster start`"
-                );
-                procedure(session, "getKubeconfig", json!({"name": name, "ttlSeconds": lifetime_secs.unwrap_or(0)}))
-                    .await?
-            }
-        };
+        let max_hours = if self.session.login.did.is_operator() { 7 * 24 } else { 24 };
+        ensure!(
+            lifetime_secs.is_none_or(|seconds| (60..=max_hours * 3600).contains(&seconds)),
+            "--lifetime must be from 1m to {max_hours}h; for longer access, use --exec or --no-expiry"
+        );
+        // This check also keeps `getKubeconfig` from creating a missing cluster.
+        ensure!(self.get(name).await?.is_running(), "cluster {name:?} is stopped; start it with `cluster start`");
+        let output =
+            self.procedure("getKubeconfig", json!({"name": name, "ttlSeconds": lifetime_secs.unwrap_or(0)})).await?;
         let access = output["kubeconfig"].as_str().and_then(Access::parse);
         Ok(Issued {
             access: access.context("the response contains no valid kubeconfig")?,
@@ -234,107 +168,38 @@ impl Backend {
         })
     }
 
-    /// Returns a client for the objects inside a cluster of the local server. It works for ten minutes.
-    pub(crate) async fn open_local(&self, name: &str, cluster: &Cluster) -> Result<Client> {
-        client_inside(cluster, self.issue(name, Some(MIN_LOCAL_LIFETIME_SECS)).await?.access)
-    }
-
     pub(super) async fn list_kubeconfigs(&self, name: &str) -> Result<Vec<KubeconfigRecord>> {
         let call = Call::query(&cluster_nsid("listKubeconfigs")).param("name", name);
-        field(&self.require_gateway()?.call(&call).await?, "kubeconfigs")
+        field(&self.session.call(&call).await?, "kubeconfigs")
     }
 
     pub(crate) async fn revoke_kubeconfig(&self, name: &str, serial: &str) -> Result<()> {
-        procedure(self.require_gateway()?, "revokeKubeconfig", json!({"name": name, "serial": serial})).await.map(drop)
+        self.procedure("revokeKubeconfig", json!({"name": name, "serial": serial})).await.map(drop)
     }
 
-    fn require_gateway(&self) -> Result<&Session> {
-        match self {
-            Self::Local(_) => {
-                bail!("only the kubeconfigs that a gateway issues can be listed and revoked; pass --gateway")
+    /// Calls a method that may fork a cluster. An account copies one at a time, so the jobs of a pipeline wait for each
+    /// other.
+    pub(crate) async fn call_with_fork<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
+        let session = Session::with_timeout(self.session.login.clone(), FORK_TIMEOUT)?;
+        let started = Instant::now();
+        loop {
+            let result = session.call(call).await;
+            let is_busy = result.as_ref().is_err_and(|error| error_name(error) == Some("RateLimitExceeded"));
+            if !is_busy || started.elapsed() > FORK_QUEUE_TIMEOUT {
+                return result;
             }
-            Self::Gateway(session) => Ok(session),
         }
     }
-}
 
-/// Waits until the local server responds, and returns a client for the root workspace.
-pub async fn connect(paths: &Paths) -> Result<Client> {
-    let client = wait_for_server(paths).await?;
-    require_supported(&client).await?;
-    Ok(client)
-}
-
-/// Like [`connect`], for a server of any release. A backup must be possible before the upgrade of one that is too old.
-pub async fn wait_for_server(paths: &Paths) -> Result<Client> {
-    let server = crate::program::local_server()?;
-    let path = paths.admin_kubeconfig()?;
-    let started = Instant::now();
-    let mut progress = Progress::new();
-    loop {
-        kubeconfig::check_permission(&path)?;
-        let response = match kubeconfig::client(&path) {
-            Ok(client) => client.get_text("/livez").await.map(|_| client).map_err(anyhow::Error::from),
-            Err(error) => Err(error),
-        };
-        let cause = match response {
-            Ok(client) => return Ok(client),
-            Err(cause) => cause,
-        };
-        if started.elapsed() >= LAUNCH_TIMEOUT {
-            let Some(holder) = server.state_holder(paths) else {
-                let hint = server.state_hint(paths);
-                bail!(
-                    "the control plane is not responding ({cause:#}). Start it with `socialweb-computer serve`{hint}"
-                );
-            };
-            ensure!(started.elapsed() < START_TIMEOUT, "the control plane is not responding ({cause:#}): {holder}");
-        }
-        // A server that responds names its problem, such as an unavailable store.
-        match cause.downcast_ref::<ClientError>().and_then(ClientError::api) {
-            Some(error) if error.code == 503 => progress.update(&format!("waiting for the control plane: {error}")),
-            _ => progress.update("waiting for the control plane"),
-        }
-        tokio::time::sleep(super::POLL_INTERVAL).await;
+    async fn procedure(&self, method: &str, input: Value) -> Result<Value> {
+        self.session.call(&Call::procedure(&cluster_nsid(method)).json(&input)).await
     }
 }
 
-/// Fails if the local server is too old.
-async fn require_supported(root: &Client) -> Result<()> {
-    let info: Value = root.get_json("/version").await?;
-    let git_version = info["gitVersion"].as_str().unwrap_or_default();
-    let stated = git_version.split_once("+socialweb-computer.").and_then(|(_, release)| Version::parse(release));
-    if !version::needs_probe(stated) {
-        return Ok(());
+/// Returns the cluster in the output of a method that takes a `spec`, and prints the warnings about it.
+pub(super) fn configured_cluster(output: &Value) -> Result<Cluster> {
+    for warning in output["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        eprintln!("warning: {}", printable(warning));
     }
-    ensure!(validates_annotation(root, MODE_ANNOTATION).await?, version::server_too_old(Version::current()));
-    Ok(())
-}
-
-/// Whether the local server rejects an invalid value of a Cluster's annotation, as only a release with that setting does.
-pub(super) async fn validates_annotation(root: &Client, key: &str) -> Result<bool> {
-    let metadata = json!({"generateName": "version-check-", "annotations": {key: "invalid"}});
-    let cluster = json!({"apiVersion": API_VERSION, "kind": "Cluster", "metadata": metadata});
-    let path = format!("{}?dryRun=All", ApiKind::of::<Cluster>().path(""));
-    let created: Result<Value, ClientError> = root.post_json(&path, &cluster).await;
-    match created {
-        Ok(_) => Ok(false),
-        Err(error) if error.is_invalid() => Ok(true),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Returns a client for the objects inside a cluster of the local server, given the client of [`connect`].
-pub async fn connect_inside(root: &Client, name: &str) -> Result<Client> {
-    let backend = Backend::Local(root.clone());
-    let cluster = backend.get(name).await?;
-    backend.open_local(name, &cluster).await
-}
-
-async fn procedure(session: &Session, method: &str, input: Value) -> Result<Value> {
-    session.call(&Call::procedure(&cluster_nsid(method)).json(&input)).await
-}
-
-fn field<T: serde::de::DeserializeOwned>(response: &Value, name: &str) -> Result<T> {
-    T::deserialize(&response[name]).with_context(|| format!("the response has an invalid `{name}` field"))
+    field(output, "cluster")
 }

@@ -1,21 +1,17 @@
 //! The commands `cluster backups`, `cluster restore` and `cluster purge`.
 
 use super::backend::Backend;
-use super::copies::client;
 use super::wait_for_new_cluster;
 use crate::arguments::{ClusterBackupsOptions, ClusterPurgeOptions, ClusterRestoreOptions};
-use crate::commands::account::find_workspace;
+use crate::commands::transfer::TransferClient;
 use crate::output::{Format, table};
-use crate::paths::Paths;
 use crate::program::PROGRAM;
-use crate::remote::printable;
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use api::Workspace;
-use api::account::{owning_account, workspace_path};
-use atproto::AtIdentifier;
-use controller_runtime::{Client, ListOptions};
+use crate::remote::{field, printable};
+use anyhow::{Context, Result, anyhow, ensure};
+use api::account::owning_account;
 use gateway_protocol::{ClusterBackup, INTERRUPTED_RESTORE_ANNOTATION, INTERRUPTION_LIFETIME, RestoredCluster};
 use jiff::SignedDuration;
+use serde::Deserialize;
 use serde_json::json;
 
 /// Returns the line of `cluster get` about a restore in place that has not taken effect.
@@ -31,50 +27,36 @@ pub(super) fn describe_interrupted_restore(cluster: &api::Cluster) -> Option<Str
     ))
 }
 
-/// The account that `--account` names.
+/// An owner of the backups that `--all` lists.
+#[derive(Deserialize)]
 struct Account {
     id: String,
-    /// The client of its workspace.
-    backend: Backend,
-    is_denied: bool,
+    did: String,
+    handle: Option<String>,
 }
 
-/// Returns the client of the root workspace, which `flag` needs.
-fn operator<'a>(backend: &'a Backend, flag: &str) -> Result<&'a Client> {
-    match backend {
-        Backend::Local(root) => Ok(root),
-        Backend::Gateway(_) => {
-            bail!("{flag} is for the operator; run socialweb-computer on the server's host, with --local")
-        }
-    }
+/// An older gateway would ignore `flag`, and act on the user's own clusters.
+fn require_operator(backend: &Backend, flag: &str, is_given: bool) -> Result<()> {
+    ensure!(
+        !is_given || backend.session.login.did.is_operator(),
+        "{flag} is for the operator; run socialweb-computer on the server's host, with --local"
+    );
+    Ok(())
 }
 
-async fn find_account(backend: &Backend, account: Option<&AtIdentifier>) -> Result<Option<Account>> {
-    let Some(account) = account else { return Ok(None) };
-    let root = operator(backend, "--account")?;
-    let workspace = find_workspace(root, account).await?;
-    let path = workspace_path(workspace.metadata.name.as_deref().unwrap_or_default());
-    let is_denied = workspace.denial().is_some();
-    let id = workspace.spec.cluster.with_context(|| format!("{account} has no workspace"))?;
-    Ok(Some(Account { id, backend: Backend::Local(root.cluster(path)), is_denied }))
-}
-
-pub(super) async fn list(
-    backend: &Backend,
-    paths: &Paths,
-    output: Format,
-    options: ClusterBackupsOptions,
-) -> Result<()> {
-    let account = find_account(backend, options.account.as_ref()).await?;
+pub(super) async fn list(backend: &Backend, output: Format, options: ClusterBackupsOptions) -> Result<()> {
+    require_operator(backend, "--account", options.account.is_some())?;
+    require_operator(backend, "--all", options.all)?;
+    let subject = options.account.as_ref().map(ToString::to_string);
     let mut parameters = Vec::new();
-    let mut workspaces = Vec::new();
     parameters.extend(options.name.as_deref().map(|name| ("cluster", name)));
-    parameters.extend(account.as_ref().map(|account| ("workspace", account.id.as_str())));
+    parameters.extend(subject.as_deref().map(|account| ("subject", account)));
     if options.all {
-        workspaces = operator(backend, "--all")?.list::<Workspace>("", &ListOptions::default()).await?;
         parameters.push(("all", "true"));
     }
-    let backups = client(backend, paths).await?.cluster_backups(&parameters).await?;
+    let listed = TransferClient::new(&backend.session).await?.list_backups(&parameters).await?;
+    let backups: Vec<ClusterBackup> = field(&listed, "backups")?;
+    let accounts = field::<Option<Vec<Account>>>(&listed, "accounts")?.unwrap_or_default();
     output.print(&backups, || {
         if backups.is_empty() {
             return "no backups".to_owned();
@@ -83,7 +65,7 @@ pub(super) async fn list(
         if options.all {
             headings.extend(["WORKSPACE", "ACCOUNT"]);
         }
-        let rows: Vec<_> = backups.iter().map(|backup| row(backup, &workspaces)).collect();
+        let rows: Vec<_> = backups.iter().map(|backup| row(backup, &accounts)).collect();
         let mut text = table(&headings, &rows);
         if options.name.is_some() && !options.all {
             for gap in backups.iter().flat_map(|backup| &backup.gaps) {
@@ -95,16 +77,12 @@ pub(super) async fn list(
 }
 
 /// Returns the earliest moment of a cluster's continuous backup, if it has one.
-pub(crate) async fn continuous_backup_start(
-    backend: &Backend,
-    paths: &Paths,
-    cluster: &str,
-) -> Result<Option<jiff::Timestamp>> {
-    let backups = client(backend, paths).await?.cluster_backups(&[("cluster", cluster)]).await?;
+pub(crate) async fn continuous_backup_start(backend: &Backend, cluster: &str) -> Result<Option<jiff::Timestamp>> {
+    let backups = TransferClient::new(&backend.session).await?.cluster_backups(&[("cluster", cluster)]).await?;
     Ok(backups.iter().filter_map(|backup| backup.continuous_since).min())
 }
 
-fn row(backup: &ClusterBackup, workspaces: &[Workspace]) -> Vec<String> {
+fn row(backup: &ClusterBackup, accounts: &[Account]) -> Vec<String> {
     let mut state = match backup.continuous_since {
         _ if backup.damaged => "Damaged".to_owned(),
         Some(time) => format!("Continuous since {time:.0}"),
@@ -125,24 +103,19 @@ fn row(backup: &ClusterBackup, workspaces: &[Workspace]) -> Vec<String> {
     let mut row = vec![backup.cluster.clone(), backup.id.clone(), format!("{:.0}", backup.created_at), state];
     if let Some(workspace) = &backup.workspace {
         let owner = owning_account(workspace).map_or("-", |id| {
-            let account = workspaces.iter().find(|account| account.spec.cluster.as_deref() == Some(id));
-            account.and_then(|account| account.handle().or(account.did())).unwrap_or("(deleted)")
+            let account = accounts.iter().find(|account| account.id == id);
+            account.map_or("(deleted)", |account| account.handle.as_ref().unwrap_or(&account.did))
         });
         row.extend([workspace.clone(), owner.to_owned()]);
     }
     row
 }
 
-pub(super) async fn purge(
-    backend: &Backend,
-    paths: &Paths,
-    output: Format,
-    options: ClusterPurgeOptions,
-) -> Result<()> {
+pub(super) async fn purge(backend: &Backend, output: Format, options: ClusterPurgeOptions) -> Result<()> {
     let name = &options.name;
-    let account = find_account(backend, options.account.as_ref()).await?;
-    let workspace = account.as_ref().map(|account| account.id.as_str());
-    let purged = client(backend, paths).await?.purge_cluster(name, options.backup.as_deref(), workspace).await?;
+    require_operator(backend, "--account", options.account.is_some())?;
+    let input = json!({"name": name, "backup": options.backup, "subject": options.account});
+    let purged = TransferClient::new(&backend.session).await?.purge_cluster(input).await?;
     ensure!(
         !purged.is_empty(),
         "the server keeps no such deleted cluster {name:?}; `{PROGRAM} cluster backups` lists those that it keeps"
@@ -150,14 +123,9 @@ pub(super) async fn purge(
     output.print(&json!({"purged": purged}), || format!("the deleted cluster {name} is purged"))
 }
 
-pub(super) async fn restore(
-    backend: &Backend,
-    paths: &Paths,
-    output: Format,
-    options: ClusterRestoreOptions,
-) -> Result<()> {
+pub(super) async fn restore(backend: &Backend, output: Format, options: ClusterRestoreOptions) -> Result<()> {
     let is_in_place = options.in_place;
-    let (restored, summary) = restore_from_backup(backend, paths, options).await?;
+    let (restored, summary) = restore_from_backup(backend, options).await?;
     if is_in_place {
         return output.print(&restored, || summary);
     }
@@ -174,26 +142,16 @@ pub(super) async fn restore(
 /// Returns the restored cluster, and a text that names the backup and the way to undo the restore.
 pub(crate) async fn restore_from_backup(
     backend: &Backend,
-    paths: &Paths,
     options: ClusterRestoreOptions,
 ) -> Result<(RestoredCluster, String)> {
-    let account = find_account(backend, options.account.as_ref()).await?;
-    let target = account.as_ref().map_or(backend, |account| &account.backend);
+    require_operator(backend, "--account", options.account.is_some())?;
+    require_operator(backend, "--from", options.from.is_some())?;
+    let subject = options.account.as_ref().map(ToString::to_string);
+    // The gateway checks the cluster of another account, and waits for it.
+    let is_own = subject.is_none();
     let name = options.new_name.as_deref().unwrap_or(&options.name);
-    let replaces_cluster = options.in_place && target.find(name).await?.is_some();
-    if let Some(Account { id, is_denied: true, .. }) = &account
-        && !replaces_cluster
-    {
-        bail!(
-            "a suspended or revoked account cannot get a new cluster; run `admin account resume` first, or replace \
-             --account with `--from {id}` to restore the cluster into root"
-        );
-    }
-    if options.from.is_some() {
-        operator(backend, "--from")?;
-    }
-    let workspace = account.as_ref().map(|account| account.id.as_str());
-    let client = client(backend, paths).await?;
+    let exists = is_own && backend.find(name).await?.is_some();
+    let client = TransferClient::new(&backend.session).await?;
     let source = options.name.as_str();
     // The request names the backup, so that the audit log and the output can show it.
     let mut as_of = String::new();
@@ -201,7 +159,8 @@ pub(crate) async fn restore_from_backup(
         Some(id) => id,
         None => {
             let mut parameters = vec![("cluster", source)];
-            parameters.extend(options.from.as_deref().or(workspace).map(|workspace| ("workspace", workspace)));
+            parameters.extend(subject.as_deref().map(|account| ("subject", account)));
+            parameters.extend(options.from.as_deref().map(|workspace| ("sourceWorkspace", workspace)));
             let at = options.at.map(|time| time.to_string());
             parameters.extend(at.as_deref().map(|time| ("at", time)));
             let listed = client.cluster_backups(&parameters).await?;
@@ -240,7 +199,7 @@ pub(crate) async fn restore_from_backup(
     };
     // The server checks this too, but its message cannot name the flag.
     ensure!(
-        options.in_place || target.find(name).await?.is_none(),
+        options.in_place || !exists,
         "cluster {name:?} already exists; choose a new name with --as, or replace its content with --in-place"
     );
     let mut parameters = json!({
@@ -251,16 +210,18 @@ pub(crate) async fn restore_from_backup(
         "stopped": options.stopped,
         "defaultSettings": options.default_settings,
         "allowMissingVolumes": options.allow_missing_volumes,
-        "workspace": workspace,
+        "subject": subject,
         "sourceWorkspace": options.from,
     });
     options.copy.add_to(&mut parameters);
-    let is_copy =
-        name != source || options.from.as_deref().is_some_and(|from| from != workspace.unwrap_or(api::account::ROOT));
-    if is_copy || options.copy.isolation.change().outbound == Some(api::outbound::Outbound::Block) {
+    if name != source || options.copy.isolation.change().outbound == Some(api::outbound::Outbound::Block) {
         super::isolation::check_server(backend, options.copy).await?;
     }
-    let mut restored = client.restore_cluster(&parameters).await?;
+    let output = client.restore_cluster(parameters).await?;
+    let is_copy = name != source || output["copy"] == true;
+    let replaces_cluster = exists || output["replaced"] == true;
+    let mut restored: RestoredCluster =
+        serde_json::from_value(output).context("the response is not a restored cluster")?;
     if is_copy {
         super::isolation::print_copy_note(name, options.copy);
     } else if restored.cluster.is_private() && options.copy.access.is_none() && !replaces_cluster {
@@ -275,9 +236,8 @@ pub(crate) async fn restore_from_backup(
         let command = format!("cluster restore {name}{flag} --in-place --backup {id}");
         undo_hint = printable(&format!("\nbackup {id} has the replaced content; to undo, run `{command}`"));
     }
-    let is_denied = account.as_ref().is_some_and(|account| account.is_denied);
-    if restored.cluster.is_running() && !restored.cluster.is_offline() && !is_denied {
-        let ready = wait_for_new_cluster(target, name, restored.cluster.clone()).await;
+    if restored.cluster.is_running() && !restored.cluster.is_offline() && is_own {
+        let ready = wait_for_new_cluster(backend, name, restored.cluster.clone()).await;
         restored.cluster = ready.map_err(|error| anyhow!("the cluster is restored, but {error:#}{undo_hint}"))?;
     }
     let phase = restored.cluster.display_phase();

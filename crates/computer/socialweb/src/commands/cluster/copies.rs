@@ -7,20 +7,12 @@ use crate::arguments::access::CopyFlags;
 use crate::arguments::{ExportOptions, ForkOptions, ImportOptions};
 use crate::commands::transfer::TransferClient;
 use crate::output::Format;
-use crate::paths::Paths;
 use anyhow::{Context, Result};
 use api::Cluster;
 use serde_json::json;
 use std::time::Instant;
 
-pub(super) async fn client(backend: &Backend, paths: &Paths) -> Result<TransferClient> {
-    match backend {
-        Backend::Local(_) => TransferClient::local(paths),
-        Backend::Gateway(session) => TransferClient::gateway(session).await,
-    }
-}
-
-pub(super) async fn fork(backend: &Backend, paths: &Paths, output: Format, options: ForkOptions) -> Result<()> {
+pub(super) async fn fork(backend: &Backend, output: Format, options: ForkOptions) -> Result<()> {
     if let Some(lifetime_secs) = options.expires_after {
         let started = Instant::now();
         let request = TemporaryCluster {
@@ -30,22 +22,22 @@ pub(super) async fn fork(backend: &Backend, paths: &Paths, output: Format, optio
             copy: options.copy,
             ..Default::default()
         };
-        let cluster = request.create(backend, paths).await?;
+        let cluster = request.create(backend).await?;
         return report(backend, output, &options.name, cluster, options.copy, started).await;
     }
     // This request has better errors for a missing cluster and an ended login.
     backend.get(&options.source).await?;
     isolation::check_server(backend, options.copy).await?;
-    let client = client(backend, paths).await?;
+    let client = TransferClient::new(&backend.session).await?;
     let started = Instant::now();
     let cluster = client.fork(&options.source, &options.name, options.stopped, options.copy).await?;
     report(backend, output, &options.name, cluster, options.copy, started).await
 }
 
-pub(super) async fn export(backend: &Backend, paths: &Paths, output: Format, options: ExportOptions) -> Result<()> {
+pub(super) async fn export(backend: &Backend, output: Format, options: ExportOptions) -> Result<()> {
     let ExportOptions { name, file } = options;
     backend.get(&name).await?;
-    let saved = client(backend, paths).await?.export(&name, &file).await?;
+    let saved = TransferClient::new(&backend.session).await?.export(&name, &file).await?;
     output.print(&json!({"cluster": name, "file": file, "bytes": saved.bytes}), || {
         format!(
             "wrote {} ({} KiB) and verified its checksum\n\
@@ -56,11 +48,11 @@ pub(super) async fn export(backend: &Backend, paths: &Paths, output: Format, opt
     })
 }
 
-pub(super) async fn import(backend: &Backend, paths: &Paths, output: Format, options: ImportOptions) -> Result<()> {
+pub(super) async fn import(backend: &Backend, output: Format, options: ImportOptions) -> Result<()> {
     let ImportOptions { file, name, stopped, default_settings, copy } = options;
     anyhow::ensure!(backend.find(&name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
     isolation::check_server(backend, copy).await?;
-    let client = client(backend, paths).await?;
+    let client = TransferClient::new(&backend.session).await?;
     let started = Instant::now();
     let cluster = client.import(&file, &name, stopped, default_settings, copy).await;
     let cluster = cluster.with_context(|| format!("cannot import {}", file.display()))?;

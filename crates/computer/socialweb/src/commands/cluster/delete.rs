@@ -1,12 +1,11 @@
 //! `cluster delete`: asks before it deletes volumes or snapshots, deletes the cluster, removes its kubeconfig contexts, and
 //! tells how to restore it.
 
-use super::backend::{Backend, Issued, MIN_LOCAL_LIFETIME_SECS, client_inside};
-use super::copies::client;
+use super::backend::{Backend, Issued, SHORT_LIFETIME_SECS, client_inside};
 use super::{RELEASE_TIMEOUT, poll_interval, release_hint};
+use crate::commands::transfer::TransferClient;
 use crate::kubeconfig::{self, ClusterIdentity};
 use crate::output::{Format, Progress};
-use crate::paths::Paths;
 use crate::program::PROGRAM;
 use crate::remote::printable;
 use anyhow::{Context, Result, bail, ensure};
@@ -28,7 +27,7 @@ pub(super) struct Flags {
     pub(super) purge: bool,
 }
 
-pub(super) async fn run(backend: &Backend, paths: &Paths, output: Format, name: &str, flags: Flags) -> Result<()> {
+pub(super) async fn run(backend: &Backend, output: Format, name: &str, flags: Flags) -> Result<()> {
     let Flags { no_wait, yes, ignore_not_found, purge } = flags;
     let found = if ignore_not_found { backend.find(name).await? } else { Some(backend.get(name).await?) };
     let Some(cluster) = found else {
@@ -53,10 +52,10 @@ pub(super) async fn run(backend: &Backend, paths: &Paths, output: Format, name: 
         eprintln!("warning: cluster {name} was not saved: {}", printable(&message));
         result["notSaved"] = message.into();
     }
-    match find_kept(backend, paths, name, &cluster).await {
+    match find_kept(backend, name, &cluster).await {
         Ok(Some(kept)) if purge => {
-            let purged = client(backend, paths).await?.purge_cluster(name, Some(&kept.id), None).await;
-            purged.with_context(|| not_purged(name))?;
+            let client = TransferClient::new(&backend.session).await?;
+            client.purge_cluster(json!({"name": name, "backup": kept.id})).await.with_context(|| not_purged(name))?;
         }
         Ok(Some(kept)) => {
             result["keptUntil"] = json!(kept.kept_until);
@@ -74,12 +73,13 @@ pub(super) async fn run(backend: &Backend, paths: &Paths, output: Format, name: 
 }
 
 /// Returns the state in which the server keeps a cluster whose deletion has finished.
-async fn find_kept(backend: &Backend, paths: &Paths, name: &str, deleted: &Cluster) -> Result<Option<ClusterBackup>> {
+async fn find_kept(backend: &Backend, name: &str, deleted: &Cluster) -> Result<Option<ClusterBackup>> {
     let Some(logical_cluster) = deleted.status.logical_cluster.as_deref() else { return Ok(None) };
     if deleted.is_temporary() {
         return Ok(None);
     }
-    let listed = client(backend, paths).await?.cluster_backups(&[("cluster", name), ("deleted", "true")]).await?;
+    let listed =
+        TransferClient::new(&backend.session).await?.cluster_backups(&[("cluster", name), ("deleted", "true")]).await?;
     Ok(listed.into_iter().find(|backup| backup.kept_until.is_some() && backup.id.ends_with(logical_cluster)))
 }
 
@@ -114,7 +114,7 @@ async fn confirm(backend: &Backend, name: &str, cluster: &Cluster) -> Result<()>
 
 /// Describes each volume and snapshot. Returns `None` if they are unknown, for example because the cluster is stopped.
 async fn list_volumes(backend: &Backend, name: &str, cluster: &Cluster) -> Option<Vec<String>> {
-    let Issued { access, serial, .. } = backend.issue(name, Some(MIN_LOCAL_LIFETIME_SECS)).await.ok()?;
+    let Issued { access, serial, .. } = backend.issue(name, Some(SHORT_LIFETIME_SECS)).await.ok()?;
     let list = async {
         let client = client_inside(cluster, access).ok()?;
         let volumes = client.list::<PersistentVolume>("", &ListOptions::default()).await.ok()?;

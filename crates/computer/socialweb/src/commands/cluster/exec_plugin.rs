@@ -1,14 +1,12 @@
 //! `cluster credential`: the exec credential plugin that kubectl runs to get a client certificate.
 //!
-//! Certificates come from the server on this host or from a gateway, the public API of a remote server. A gateway
-//! limits their number, so its certificates are cached per cluster and user ID (DID). The local server issues a new one
-//! for each run.
+//! A gateway limits the number of an account's certificates, so they are cached with its login, per cluster and user ID
+//! (DID). The local server has no saved login and no such limit, and issues a new one for each run.
 
 use super::backend::{Backend, Issued};
 use crate::arguments::CredentialOptions;
 use crate::arguments::remote::ConfigFlag;
 use crate::output::write_line;
-use crate::paths::Paths;
 use crate::platform;
 use crate::remote::{Login, LoginStore, Session, error_name};
 use anyhow::{Context, Result, ensure};
@@ -68,11 +66,10 @@ impl Credential {
     }
 }
 
-/// Returns the `exec` section of a kubeconfig, and caches the first certificate if a gateway issued it. The arguments
+/// Returns the `exec` section of a kubeconfig, and caches the first certificate of a saved login. The arguments
 /// name the server explicitly, so that kubectl's environment cannot select another one.
 pub(super) fn configure(
     backend: &Backend,
-    paths: &Paths,
     config: &ConfigFlag,
     name: &str,
     lifetime_secs: u32,
@@ -81,17 +78,16 @@ pub(super) fn configure(
     let utf8 =
         |path: &Path| path.to_str().map(str::to_owned).with_context(|| format!("{} is not UTF-8", path.display()));
     let mut args = vec!["cluster".into(), "credential".into(), name.into(), format!("--lifetime={lifetime_secs}")];
-    match backend {
-        Backend::Local(_) => args.extend(["--local".into(), format!("--state={}", utf8(&paths.state()?)?)]),
-        Backend::Gateway(session) => {
-            let store = config.login_store()?;
-            let login = &session.login;
-            Credential::new(issued, lifetime_secs).save(&cache_file(&store, login, name));
-            args.push(format!("--gateway={}", login.gateway));
-            args.push(format!("--did={}", login.did));
-            args.extend(login.owner().map(|owner| format!("--owner={owner}")));
-            args.push(format!("--config={}", utf8(store.config_directory())?));
-        }
+    let login = &backend.session.login;
+    if let Some(socket) = &login.socket {
+        args.extend(["--local".into(), format!("--state={}", utf8(&socket.state_dir)?)]);
+    } else {
+        let store = config.login_store()?;
+        Credential::new(issued, lifetime_secs).save(&cache_file(&store, login, name));
+        args.push(format!("--gateway={}", login.gateway));
+        args.push(format!("--did={}", login.did));
+        args.extend(login.owner().map(|owner| format!("--owner={owner}")));
+        args.push(format!("--config={}", utf8(store.config_directory())?));
     }
     Ok(json!({
         "apiVersion": EXEC_API_VERSION,
@@ -104,13 +100,13 @@ pub(super) fn configure(
 /// Prints an `ExecCredential`.
 pub(super) async fn run(backend: &Backend, config: &ConfigFlag, options: CredentialOptions) -> Result<()> {
     let CredentialOptions { name, lifetime, did, owner } = options;
-    let Backend::Gateway(session) = backend else {
+    let mut login = backend.session.login.clone();
+    if login.is_local() {
         return Credential::new(&backend.issue(&name, Some(lifetime)).await?, lifetime).print();
-    };
+    }
     let store = config.login_store()?;
-    let mut login = session.login.clone();
     login.switch_to(owner.as_ref(), None);
-    let backend = &Backend::Gateway(Box::new(Session::new(login.clone())?));
+    let backend = &Backend::new(Session::new(login.clone())?);
     if let Some(did) = did {
         ensure!(did == login.did, "this kubeconfig belongs to {did}, but you are logged in as {}", login.account());
     }

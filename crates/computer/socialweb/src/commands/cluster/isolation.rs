@@ -6,7 +6,7 @@ use crate::program::PROGRAM;
 use crate::remote::{gateway_nsid, printable};
 use anyhow::{Result, ensure};
 use api::Cluster;
-use api::outbound::{self, Outbound};
+use api::outbound::Outbound;
 use atproto::xrpc::Call;
 use deploy::isolation::Change;
 use serde_json::{Value, json};
@@ -17,13 +17,12 @@ const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether the server's release makes copies private and blocks their connections.
 async fn isolates_copies(backend: &Backend) -> Result<bool> {
-    match backend {
-        Backend::Local(root) => super::backend::validates_annotation(root, outbound::ANNOTATION).await,
-        Backend::Gateway(session) => {
-            let policy: Value = session.call(&Call::query(&gateway_nsid("getAccessPolicy"))).await?;
-            Ok(policy["isolatesCopies"] == true)
-        }
+    // A server that is too old has no socket.
+    if backend.session.login.is_local() {
+        return Ok(true);
     }
+    let policy: Value = backend.session.call(&Call::query(&gateway_nsid("getAccessPolicy"))).await?;
+    Ok(policy["isolatesCopies"] == true)
 }
 
 /// Fails if the server would create a copy with fewer protections than the flags and their defaults ask for.
@@ -49,15 +48,9 @@ pub(super) async fn update(backend: &Backend, name: &str, cluster: &Cluster, cha
         change.suspend_cron_jobs.is_none() || cluster.is_running(),
         "cluster {name:?} is stopped; start it with `cluster start` before you change its CronJobs"
     );
-    match backend {
-        Backend::Local(root) if change.suspend_cron_jobs.is_none() => change.apply_outbound(root, cluster).await?,
-        Backend::Local(root) => change.apply(root, &backend.open_local(name, cluster).await?, cluster).await?,
-        Backend::Gateway(session) => {
-            let mut input = json!(change);
-            input["cluster"] = name.into();
-            session.call::<Value>(&Call::procedure(&gateway_nsid("updateClusterAccess")).json(&input)).await?;
-        }
-    }
+    let mut input = json!(change);
+    input["cluster"] = name.into();
+    backend.session.call::<Value>(&Call::procedure(&gateway_nsid("updateClusterAccess")).json(&input)).await?;
     backend.get(name).await
 }
 

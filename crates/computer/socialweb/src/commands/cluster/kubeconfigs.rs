@@ -1,7 +1,4 @@
 //! `cluster kubeconfig | list-kubeconfigs | revoke-kubeconfig`.
-//!
-//! The `Backend` that issues the client certificate is either the server on this host or a gateway, the public API of a
-//! remote server. Only a gateway can list and revoke certificates.
 
 use super::backend::{Backend, Issued, KubeconfigRecord};
 use super::exec_plugin;
@@ -9,7 +6,7 @@ use crate::arguments::KubeconfigOptions;
 use crate::arguments::remote::ConfigFlag;
 use crate::kubeconfig;
 use crate::output::{Format, table};
-use crate::paths::{Paths, expand_home};
+use crate::paths::expand_home;
 use crate::remote::printable;
 use anyhow::Result;
 use jiff::Timestamp;
@@ -18,7 +15,6 @@ use serde_json::json;
 /// Prints a new kubeconfig, or merges it into a file.
 pub(super) async fn issue(
     backend: &Backend,
-    paths: &Paths,
     config: &ConfigFlag,
     output: Format,
     options: KubeconfigOptions,
@@ -27,14 +23,11 @@ pub(super) async fn issue(
     let file = file.map(expand_home).transpose()?;
     let issued = backend.issue(&name, (!no_expiry).then_some(lifetime)).await?;
     let context = backend.context_name(&name);
-    let user = match backend {
-        Backend::Local(_) => "admin",
-        Backend::Gateway(_) => "owner",
-    };
+    let user = backend.user_name();
     // A gateway's kubeconfig is never passed on as it is, because a kubeconfig can make kubectl run commands.
     let access = &issued.access;
     let text = if exec {
-        let settings = exec_plugin::configure(backend, paths, config, &name, lifetime, &issued)?;
+        let settings = exec_plugin::configure(backend, config, &name, lifetime, &issued)?;
         kubeconfig::render_with_user(&context, &access.url, &access.ca_pem, user, json!({"exec": settings}))
     } else {
         kubeconfig::render(&context, &access.url, &access.ca_pem, user, &access.credential)

@@ -3,11 +3,10 @@
 //! The image is uploaded under a name of its own, so it replaces none for other clusters. A MutatingAdmissionPolicy in
 //! the cluster writes that name into new Pods.
 
-use super::backend::{Backend, Issued, MIN_LOCAL_LIFETIME_SECS, client_inside};
+use super::backend::{Backend, Issued, SHORT_LIFETIME_SECS, client_inside};
 use crate::commands::registry::{DefaultTag, push_archive, select_images};
 use crate::engine::{self, Engine};
 use crate::output::{Format, Progress};
-use crate::paths::Paths;
 use crate::platform::TEMP_VARIABLE;
 use crate::program;
 use crate::remote::printable;
@@ -24,13 +23,13 @@ use std::path::Path;
 const POLICY_GROUP: &str = "admissionregistration.k8s.io";
 const ID_BYTES: usize = 6;
 
-pub(super) async fn run(backend: &Backend, paths: &Paths, output: Format, name: &str, images: &[String]) -> Result<()> {
+pub(super) async fn run(backend: &Backend, output: Format, name: &str, images: &[String]) -> Result<()> {
     let cluster = backend.get(name).await?;
     let opened = images.iter().map(|image| LocalImage::open(image)).collect::<Result<Vec<_>>>()?;
-    let Issued { access, serial, .. } = backend.issue(name, Some(MIN_LOCAL_LIFETIME_SECS)).await?;
+    let Issued { access, serial, .. } = backend.issue(name, Some(SHORT_LIFETIME_SECS)).await?;
     let client = client_inside(&cluster, access)?;
     for image in opened {
-        image.load(backend, paths, name, &client).await?;
+        image.load(backend, name, &client).await?;
     }
     if let Some(serial) = serial {
         // The key is discarded, so a failure is harmless.
@@ -97,17 +96,13 @@ impl LocalImage {
     }
 
     /// Uploads the image, and writes its policy. `client` is connected to `cluster`.
-    pub(super) async fn load(self, backend: &Backend, paths: &Paths, cluster: &str, client: &Client) -> Result<()> {
+    pub(super) async fn load(self, backend: &Backend, cluster: &str, client: &Client) -> Result<()> {
         let Self { name, aliases, archive } = self;
         let id = HEXLOWER.encode(&atproto::sha256(name.to_string())[..ID_BYTES]);
         let short_name = deploy::default_name(&name.repository).unwrap_or_else(|| "image".to_owned());
-        let uploaded = match backend {
-            Backend::Gateway(session) => {
-                let target = format!("{LOADED_IMAGE_PREFIX}{short_name}:{}", loaded_image_tag(cluster, &id));
-                push_archive(&session.login, archive, &target, DefaultTag::Latest, None, &mut Progress::new()).await
-            }
-            Backend::Local(_) => program::local_server()?.import_permanent_image(&paths.state()?, archive, &short_name),
-        };
+        let target = format!("{LOADED_IMAGE_PREFIX}{short_name}:{}", loaded_image_tag(cluster, &id));
+        let login = &backend.session.login;
+        let uploaded = push_archive(login, archive, &target, DefaultTag::Latest, None, &mut Progress::new()).await;
         let uploaded = uploaded.with_context(|| format!("cannot upload {name}"))?;
         let names: Vec<String> = aliases.iter().chain([&name]).flat_map(spellings).collect();
         let policy = format!("socialweb-image-{id}");

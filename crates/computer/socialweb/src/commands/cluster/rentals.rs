@@ -2,32 +2,8 @@
 //!
 //! Other hosts (*bidders*) bid to run each node. They are identified by their AT Protocol account ID (DID).
 
-use crate::program::PROGRAM;
 use api::Cluster;
-use api::market::{NodeSource, Rental};
-use controller_runtime::Client;
-
-/// Warns if a cluster of the server's operator is set to rent nodes. Renting needs a user account, and such a cluster
-/// has none.
-pub(super) fn warn_about_missing_owner(provider: Option<NodeSource>) {
-    if provider.is_some_and(|provider| provider != NodeSource::Local) {
-        eprintln!(
-            "warning: this cluster has no owner's account to rent nodes with; run `{PROGRAM} login`, and \
-             create it with --gateway"
-        );
-    }
-}
-
-/// Warns if the local server has no cloud account, in which case it refuses this request.
-pub(super) async fn warn_about_missing_cloud(client: &Client) {
-    let settings = client.get_json::<serde_json::Value>("/cloud?settings").await;
-    if settings.is_err_and(|error| error.api().is_some_and(|error| error.code == 400)) {
-        eprintln!(
-            "warning: this server has no cloud account, so the cluster gets no node; choose another \
-             --node-provider, or run `serve` with --cloud"
-        );
-    }
-}
+use api::market::Rental;
 
 /// Returns the market settings that the cluster specifies, as flags.
 pub(super) fn flags(cluster: &Cluster) -> Vec<String> {

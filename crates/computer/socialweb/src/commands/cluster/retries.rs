@@ -1,8 +1,9 @@
-//! Repeats the requests that the API server refuses with 429 and `Retry-After`, as kubectl does.
+//! Repeats the requests that the API server has not received, or refuses with 429 and `Retry-After`.
 
+use crate::remote::retry_connect;
 use async_trait::async_trait;
 use bytes::Bytes;
-use controller_runtime::{Body, BoxError, Transport};
+use controller_runtime::{Body, BoxError, HttpTransportError, Transport};
 use http::{Request, Response, StatusCode, header};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -17,7 +18,8 @@ impl<T: Transport> Transport for RetryingTransport<T> {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
         let started_at = Instant::now();
         loop {
-            let response = self.0.send(request.clone()).await?;
+            let is_unsent = |error: &BoxError| matches!(error.downcast_ref(), Some(HttpTransportError::Connect { .. }));
+            let response = retry_connect(|| self.0.send(request.clone()), is_unsent).await?;
             let Some(delay) = requested_delay(&response) else { return Ok(response) };
             if started_at.elapsed() + delay > RETRY_PERIOD {
                 return Ok(response);

@@ -2,7 +2,7 @@
 
 mod diagnostics;
 
-use super::backend::{Backend, MIN_LOCAL_LIFETIME_SECS, client_inside};
+use super::backend::{Backend, SHORT_LIFETIME_SECS, client_inside};
 use super::delete::wait_until_deleted;
 use super::load::LocalImage;
 use super::temporary::TemporaryCluster;
@@ -11,7 +11,6 @@ use crate::arguments::access::CopyFlags;
 use crate::arguments::cluster::RunOptions;
 use crate::commands::signals::Signals;
 use crate::kubeconfig;
-use crate::paths::Paths;
 use crate::platform::TEMP_VARIABLE;
 use crate::remote::printable;
 use anyhow::{Context, Result};
@@ -40,7 +39,6 @@ struct Prepared {
 
 pub(super) async fn run(
     backend: &Backend,
-    paths: &Paths,
     options: RunOptions,
     settings: Cluster,
     copy: CopyFlags,
@@ -56,7 +54,7 @@ pub(super) async fn run(
         copy,
         stays_awake: true,
     };
-    let mut creation = std::pin::pin!(request.create(backend, paths));
+    let mut creation = std::pin::pin!(request.create(backend));
     let cluster = match signals.unless_received(&mut creation).await {
         Ok(created) => created?,
         Err(exit_code) => {
@@ -69,7 +67,7 @@ pub(super) async fn run(
             return Ok(exit_code);
         }
     };
-    let result = match signals.unless_received(prepare(backend, paths, &cluster, expires_after, images)).await {
+    let result = match signals.unless_received(prepare(backend, &cluster, expires_after, images)).await {
         Ok(Ok(prepared)) => run_command(&cluster, prepared, &command, &signals).await,
         Ok(Err(error)) => Err(error),
         Err(exit_code) => Ok(exit_code),
@@ -89,14 +87,13 @@ fn name_of(cluster: &Cluster) -> &str {
 
 async fn prepare(
     backend: &Backend,
-    paths: &Paths,
     cluster: &Cluster,
     lifetime_secs: u32,
     images: Vec<LocalImage>,
 ) -> Result<Prepared> {
     let name = name_of(cluster);
     let cluster = wait_until_ready(backend, name, cluster.clone()).await?;
-    let access = backend.issue(name, Some(lifetime_secs.max(MIN_LOCAL_LIFETIME_SECS))).await?.access;
+    let access = backend.issue(name, Some(lifetime_secs.max(SHORT_LIFETIME_SECS))).await?.access;
     let text = kubeconfig::render(name, &access.url, &access.ca_pem, "admin", &access.credential);
     // Only the user can read a temporary file.
     let file = tempfile::Builder::new().prefix("socialweb-").suffix(".kubeconfig").tempfile();
@@ -104,7 +101,7 @@ async fn prepare(
     file.write_all(text.as_bytes()).context("cannot write the kubeconfig")?;
     let client = client_inside(&cluster, access)?;
     for image in images {
-        image.load(backend, paths, name, &client).await?;
+        image.load(backend, name, &client).await?;
     }
     Ok(Prepared { client, kubeconfig: file.into_temp_path() })
 }

@@ -1,4 +1,4 @@
-//! `cluster sleep` and the sleep settings, on this host or through a remote server's public API (the gateway).
+//! `cluster sleep` and the sleep settings.
 
 use super::backend::Backend;
 use super::wake::get_running;
@@ -7,9 +7,8 @@ use crate::output::{Format, Progress};
 use crate::remote::{gateway_nsid, printable};
 use anyhow::{Result, bail, ensure};
 use api::Cluster;
-use api::sleep::{CONDITION, KEPT_AWAKE, SLEEP_ANNOTATION, SLEEP_REFUSED, SleepSpec, sleep_patch};
+use api::sleep::{CONDITION, KEPT_AWAKE, SLEEP_ANNOTATION, SLEEP_REFUSED, SleepSpec};
 use atproto::xrpc::Call;
-use controller_runtime::Patch;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -53,15 +52,7 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: 
 async fn request_sleep(backend: &Backend, name: &str) -> Result<Cluster> {
     let phase = get_running(backend, name).await?.display_phase();
     ensure!(phase != api::SUSPENDED, "cluster {name:?} has no nodes, because its account is suspended");
-    match backend {
-        Backend::Local(client) => {
-            client.patch::<Cluster>("", name, &Patch::Merge(sleep_patch())).await?;
-        }
-        Backend::Gateway(session) => {
-            let call = Call::procedure(&gateway_nsid("sleepCluster")).json(&json!({"name": name}));
-            session.call::<Value>(&call).await?;
-        }
-    }
+    backend.session.call::<Value>(&Call::procedure(&gateway_nsid("sleepCluster")).json(&json!({"name": name}))).await?;
     let started = Instant::now();
     loop {
         let cluster = get_running(backend, name).await?;

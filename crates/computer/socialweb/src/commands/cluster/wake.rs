@@ -1,4 +1,4 @@
-//! `cluster wake`: wakes a sleeping cluster, on this host or through a remote server's public API (the gateway).
+//! `cluster wake`: wakes a sleeping cluster.
 
 use super::POLL_INTERVAL;
 use super::backend::Backend;
@@ -6,10 +6,9 @@ use crate::output::{Format, Progress};
 use crate::remote::{gateway_nsid, printable};
 use anyhow::{Result, bail, ensure};
 use api::Cluster;
-use api::sleep::{SleepPhase, wake_patch};
+use api::sleep::SleepPhase;
 use api::suspension::{COLD_START, LAST_WAKE_CONDITION};
 use atproto::xrpc::Call;
-use controller_runtime::Patch;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -35,15 +34,7 @@ async fn wake(backend: &Backend, name: &str, no_wait: bool) -> Result<Cluster> {
     }
     let was_suspended = before.suspension_step().is_some();
     let old_fingerprint = before.status.sleep.map(|sleep| sleep.fingerprint);
-    match backend {
-        Backend::Local(client) => {
-            client.patch::<Cluster>("", name, &Patch::Merge(wake_patch())).await?;
-        }
-        Backend::Gateway(session) => {
-            let call = Call::procedure(&gateway_nsid("wakeCluster")).json(&json!({"name": name}));
-            session.call::<Value>(&call).await?;
-        }
-    }
+    backend.session.call::<Value>(&Call::procedure(&gateway_nsid("wakeCluster")).json(&json!({"name": name}))).await?;
     let started = Instant::now();
     let mut progress = Progress::new();
     let mut cluster = get_running(backend, name).await?;

@@ -6,7 +6,6 @@ use super::source::Source;
 use crate::commands::cluster::Backend;
 use crate::compose::{Origin, PullPolicy, Translation};
 use crate::engine::{self, Builder, Engine};
-use crate::paths::Paths;
 use crate::remote::printable;
 use anyhow::{Context, Result, bail, ensure};
 use deploy::project::{DeployedProject, DeployedService, Image};
@@ -24,7 +23,6 @@ enum Location {
 
 /// Sets the image of each service. `preview` is the result of a dry run without references.
 pub(super) async fn resolve(
-    paths: &Paths,
     backend: &Backend,
     translation: &mut Translation,
     preview: &DeployedProject,
@@ -60,7 +58,7 @@ pub(super) async fn resolve(
                     let source = Source::Engine(engine, id.clone());
                     let defaults = source.image_defaults(service.architecture)?;
                     let repository = format!("{}-{}", translation.project.name, service.name);
-                    let upload = source.upload(paths, backend, &repository, service.architecture).await;
+                    let upload = source.upload(backend, &repository, service.architecture).await;
                     let reference = upload.with_context(|| format!("cannot upload the image {repository}"))?;
                     let image = Image { name: String::new(), reference, id: Some(id), defaults };
                     uploaded.push(image.clone());

@@ -13,11 +13,8 @@ use transport::{http_client, roots, tls};
 
 /// The first handshake may wait a minute for a certificate.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
-/// The secret of a killed run remains this long.
-const LOCAL_SECRET_LIFETIME_SECS: u32 = 900;
 
-/// The access of the probes to private URLs. They share one token, because the proxy learns of a new header secret
-/// only after a moment.
+/// The access of the probes to private URLs. They share one token.
 pub(super) struct Visitor<'a> {
     target: &'a Target,
     access: Option<VisitToken>,
@@ -34,21 +31,10 @@ impl<'a> Visitor<'a> {
             let backend = &self.target.backend;
             let cluster = backend.get(&self.target.cluster).await?;
             if cluster.is_private() || has_private_url {
-                let token = operations::visit_token(backend, &cluster, LOCAL_SECRET_LIFETIME_SECS).await?;
-                self.access = Some(token);
+                self.access = Some(operations::visit_token(backend, &cluster).await?);
             }
         }
         Ok(self.access.as_ref().map(|token| token.token.as_str()))
-    }
-
-    /// Revokes the header secret, if the probes have created one.
-    pub(super) async fn leave(self) {
-        let Some(VisitToken { id: Some(id), .. }) = &self.access else { return };
-        let Target { backend, cluster, .. } = self.target;
-        let revoke = async { operations::revoke_credential(backend, &backend.get(cluster).await?, id).await };
-        if let Err(error) = Box::pin(revoke).await {
-            eprintln!("warning: the header secret {id} of the URL's check remains until it expires: {error:#}");
-        }
     }
 }
 
@@ -63,9 +49,7 @@ impl Probe {
     pub(super) fn new(backend: &Backend, url: &str, rollout: &Rollout) -> Result<Self> {
         let url = deploy::probe_url(url, rollout.health_path.as_deref())?;
         let mut trusted = if url.scheme() == "https" { roots::public() } else { rustls::RootCertStore::empty() };
-        if let Backend::Gateway(session) = backend
-            && let Some(pem) = &session.login.certificate_authority
-        {
+        if let Some(pem) = &backend.session.login.certificate_authority {
             trusted.add_parsable_certificates(tls::certificates(pem.as_bytes())?);
         }
         let mut builder =

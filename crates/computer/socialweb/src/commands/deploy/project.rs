@@ -3,7 +3,7 @@
 mod watch;
 
 use super::target::Target;
-use super::{check_cluster_name, cluster_settings, images, local_user, report_cluster, to_yaml};
+use super::{check_cluster_name, cluster_settings, images, report_cluster, to_yaml};
 use crate::arguments::deploy::DeployOptions;
 use crate::commands::cluster::access::print_visit_note;
 use crate::compose;
@@ -28,7 +28,7 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
     let mut cluster_settings = cluster_settings(options);
     cluster_settings.origin = Some(super::origin::find(file, &translation.project.name, options)?);
     // A mistake should not cost a build, and an image that is deployed needs no upload.
-    let preview = target.deploy_project(paths, &translation.project, &cluster_settings, true).await?;
+    let preview = target.deploy_project(&translation.project, &cluster_settings, true).await?;
     if let Some(name) = preview.removed.iter().find(|name| translation.inactive.contains(name)) {
         bail!(
             "this run would delete {name}, because its profile is not active; list the profile in COMPOSE_PROFILES, or run \
@@ -36,10 +36,10 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
             target.cluster
         );
     }
-    images::resolve(paths, &target.backend, &mut translation, &preview, options.dry_run).await?;
+    images::resolve(&target.backend, &mut translation, &preview, options.dry_run).await?;
     warn(&translation.warnings);
     let project = &translation.project;
-    let deployed = target.deploy_project(paths, project, &cluster_settings, options.dry_run).await?;
+    let deployed = target.deploy_project(project, &cluster_settings, options.dry_run).await?;
     warn(&deployed.warnings);
     for name in &deployed.removed {
         eprintln!("{} is no longer in the project, so the run deletes it and keeps its volumes", printable(name));
@@ -56,7 +56,7 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
     target.report_new_fork(&cluster_settings, deployed.cluster_created);
     report_changes(&deployed);
     if !options.no_wait {
-        let outcome = Watch { target: &target, paths, deployed: &deployed, flags: &options.wait }.run().await;
+        let outcome = Watch { target: &target, deployed: &deployed, flags: &options.wait }.run().await;
         target.report_blocked(outcome).await?;
     }
     if deployed.services.iter().any(|service| service.url.is_some()) {
@@ -100,7 +100,6 @@ fn reject_container_flags(options: &DeployOptions) -> Result<()> {
 
 fn apply_flags(project: &mut Project, options: &DeployOptions) -> Result<()> {
     project.timeout_seconds = Some(options.wait.timeout);
-    project.author = local_user();
     for service in &mut project.services {
         service.removed_domains.clone_from(&options.unset);
         // The source of a preview has that name.

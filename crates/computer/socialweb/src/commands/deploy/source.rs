@@ -6,7 +6,6 @@ use crate::commands::registry::{self, DefaultTag};
 use crate::compose;
 use crate::engine::{self, Build, Builder, Engine};
 use crate::output::Progress;
-use crate::paths::Paths;
 use crate::platform::TEMP_VARIABLE;
 use crate::program;
 use anyhow::{Context, Result, bail, ensure};
@@ -121,24 +120,15 @@ impl Source {
 
     /// Returns the reference for the manifests before the upload.
     pub(super) fn preview_reference(&self, backend: &Backend, name: &str) -> String {
-        match (self, backend) {
-            (Self::Registry(reference), _) => reference.clone(),
-            (_, Backend::Local(_)) => format!("localhost/{name}:{PLACEHOLDER_TAG}"),
-            (_, Backend::Gateway(session)) => {
-                format!("{}/{name}:{PLACEHOLDER_TAG}", registry::host(&session.login.gateway))
-            }
+        match self {
+            Self::Registry(reference) => reference.clone(),
+            _ => format!("{}/{name}:{PLACEHOLDER_TAG}", registry::upload_host(&backend.session.login)),
         }
     }
 
     /// Makes the image available to the server as `name`. The returned reference keeps meaning this image after later
     /// uploads, so that a rollback works.
-    pub(super) async fn upload(
-        &self,
-        paths: &Paths,
-        backend: &Backend,
-        name: &str,
-        selected: Option<Architecture>,
-    ) -> Result<String> {
+    pub(super) async fn upload(&self, backend: &Backend, name: &str, selected: Option<Architecture>) -> Result<String> {
         let mut progress = Progress::new();
         let archive = match self {
             Self::Registry(reference) => return Ok(reference.clone()),
@@ -152,16 +142,8 @@ impl Source {
                 archive
             }
         };
-        match backend {
-            Backend::Gateway(session) => {
-                let tag = DefaultTag::OfDeployment;
-                registry::push_archive(&session.login, archive, name, tag, selected, &mut progress).await
-            }
-            Backend::Local(_) => {
-                progress.update("importing the image");
-                program::local_server()?.import_image(&paths.state()?, archive, name, selected)
-            }
-        }
+        let tag = DefaultTag::OfDeployment;
+        registry::push_archive(&backend.session.login, archive, name, tag, selected, &mut progress).await
     }
 }
 

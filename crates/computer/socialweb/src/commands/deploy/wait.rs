@@ -4,14 +4,12 @@ use super::command_output::CommandOutput;
 use super::probe::{Probe, Visitor};
 use super::target::Target;
 use crate::arguments::deploy::WaitFlags;
-use crate::commands::cluster::{Backend, continuous_backup_start};
+use crate::commands::cluster::continuous_backup_start;
 use crate::output::Progress;
-use crate::paths::Paths;
 use crate::program::PROGRAM;
-use crate::remote::printable;
+use crate::remote::{printable, xrpc_error};
 use anyhow::{Result, anyhow, ensure};
 use atproto::xrpc;
-use controller_runtime::ClientError;
 use deploy::{Phase, PreviousRelease, Rollout};
 use std::time::{Duration, Instant};
 
@@ -48,12 +46,12 @@ impl Wait<'_> {
     }
 
     /// Like [`Self::run`], and shows the output of the release command.
-    pub(super) async fn run_with_command(&self, paths: &Paths, is_new_cluster: bool) -> Result<()> {
+    pub(super) async fn run_with_command(&self, is_new_cluster: bool) -> Result<()> {
         let mut command = CommandOutput::default();
         let (outcome, rollout) = self.observe(Some(&mut command)).await?;
         match self.report(&outcome, &rollout) {
             Err(error) if command.has_run() && !is_new_cluster && rollout.outcome == Some(deploy::Outcome::Failed) => {
-                Err(anyhow!("{error}\n{}", printable(&restore_advice(self, paths).await)))
+                Err(anyhow!("{error}\n{}", printable(&restore_advice(self).await)))
             }
             result => result,
         }
@@ -107,10 +105,7 @@ impl Wait<'_> {
 
     /// Shows the steps of the rollout until it ends, and returns its last state.
     async fn observe(&self, command: Option<&mut CommandOutput>) -> Result<(Outcome, Rollout)> {
-        let mut visitor = Visitor::new(self.target);
-        let result = Box::pin(self.poll(command, &mut visitor)).await;
-        visitor.leave().await;
-        result
+        Box::pin(self.poll(command, &mut Visitor::new(self.target))).await
     }
 
     async fn poll(
@@ -240,7 +235,7 @@ fn with_log(summary: String, rollout: &Rollout) -> Vec<String> {
 }
 
 /// Tells how to undo the writes of a failed run. At any later moment, the restored cluster would continue that run.
-pub(super) async fn restore_advice(wait: &Wait<'_>, paths: &Paths) -> String {
+pub(super) async fn restore_advice(wait: &Wait<'_>) -> String {
     const FACT: &str = "the data that this run has changed was not rolled back";
     let Wait { target, name, deployed_at, .. } = wait;
     let cluster = &target.cluster;
@@ -248,8 +243,8 @@ pub(super) async fn restore_advice(wait: &Wait<'_>, paths: &Paths) -> String {
         "`{PROGRAM} app restore {name} --cluster {cluster} --all-apps --at {deployed_at}` returns the whole \
          cluster to its last moment before the run. That discards all later writes, and those of the seconds before it"
     );
-    let has_token = matches!(&target.backend, Backend::Gateway(session) if gateway_protocol::token_account(session.login.token.expose()).is_some());
-    match continuous_backup_start(&target.backend, paths, cluster).await {
+    let has_token = gateway_protocol::token_account(target.backend.session.login.token.expose()).is_some();
+    match continuous_backup_start(&target.backend, cluster).await {
         Ok(Some(start)) if deployed_at.parse().is_ok_and(|time: jiff::Timestamp| start <= time) => {
             format!("{FACT}. If it is damaged, {restore}")
         }
@@ -261,20 +256,11 @@ pub(super) async fn restore_advice(wait: &Wait<'_>, paths: &Paths) -> String {
     }
 }
 
-/// Whether the gateway or the local server has sent no response, a server error or a 429.
+/// Whether the gateway has sent no response, a server error or a 429.
 pub(crate) fn is_outage(error: &anyhow::Error) -> bool {
-    match error.downcast_ref() {
-        Some(xrpc::Error::Http(_)) => return true,
-        Some(xrpc::Error::Status { status, .. }) => return status.is_server_error() || status.as_u16() == 429,
-        _ => {}
-    }
-    let client_error = match error.downcast_ref() {
-        Some(deploy::Error::Client(error)) => Some(error),
-        _ => error.downcast_ref(),
-    };
-    match client_error {
-        Some(ClientError::Transport { .. } | ClientError::Timeout { .. }) => true,
-        Some(ClientError::Api(error)) => error.code >= 500 || error.code == 429,
+    match xrpc_error(error) {
+        Some(xrpc::Error::Http(_)) => true,
+        Some(xrpc::Error::Status { status, .. }) => status.is_server_error() || status.as_u16() == 429,
         _ => false,
     }
 }

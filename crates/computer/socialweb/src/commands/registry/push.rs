@@ -1,10 +1,10 @@
 //! Pushes an image archive to the account's registry, with the login's session. The layers are sent as the archive has
 //! them, so a layer that the registry has is skipped without being read.
 
-use super::{host, without_host};
-use crate::commands::transfer::{gateway_http_client, read_json};
+use super::{upload_host, without_host};
+use crate::commands::transfer::read_json;
 use crate::output::Progress;
-use crate::remote::{Login, printable};
+use crate::remote::{self, Login, printable};
 use anyhow::{Context, Result, bail, ensure};
 use atproto::http::append_path;
 use futures_util::TryStreamExt;
@@ -81,7 +81,7 @@ pub(crate) async fn push_archive(
     };
     progress.update("reading the archive");
     let image = runtime::spawn_blocking(move || read_image(archive, architecture)).await??;
-    let client = RegistryClient { http: gateway_http_client(login)?, login, repository: &repository };
+    let client = RegistryClient { http: remote::http_client(login)?, login, repository: &repository };
     for (index, layer) in image.layers.iter().enumerate() {
         let step = format!("pushing layer {} of {}", index + 1, image.layers.len());
         client.push_blob(&image.archive, layer, &step, progress).await?;
@@ -98,7 +98,7 @@ pub(crate) async fn push_archive(
     let tag = tag.unwrap_or_else(|| default_tag.for_manifest(&digest));
     let request = client.request(Method::PUT, &format!("manifests/{tag}"));
     client.send(request.header(header::CONTENT_TYPE, MANIFEST_MEDIA_TYPE).body(manifest)).await?;
-    Ok(format!("{}/{repository}@{digest}", host(&login.gateway)))
+    Ok(format!("{}/{repository}@{digest}", upload_host(login)))
 }
 
 /// Lists the images of an archive. Of a multi-platform image, the client prefers the default architecture of nodes to
@@ -160,7 +160,7 @@ struct RegistryClient<'a> {
 impl RegistryClient<'_> {
     /// Uploads a blob unless the registry has it.
     async fn push_blob(&self, archive: &Archive, blob: &Blob, step: &str, progress: &mut Progress) -> Result<()> {
-        let existing = self.request(Method::HEAD, &format!("blobs/{}", blob.digest)).send().await;
+        let existing = remote::send(self.request(Method::HEAD, &format!("blobs/{}", blob.digest))).await;
         match existing.context("the connection to the gateway failed")?.status() {
             StatusCode::OK => return Ok(()),
             StatusCode::NOT_FOUND => {}
@@ -177,9 +177,8 @@ impl RegistryClient<'_> {
         });
         let mut url = self.url("blobs/uploads/");
         url.query_pairs_mut().append_pair("digest", blob.digest.as_str());
-        let request = self.http.post(url).bearer_auth(self.login.token.expose());
-        let request = request.header(header::CONTENT_LENGTH, blob.size).body(reqwest::Body::wrap_stream(chunks));
-        let mut upload = std::pin::pin!(self.send(request));
+        let request = self.login.authorize(self.http.post(url)).header(header::CONTENT_LENGTH, blob.size);
+        let mut upload = std::pin::pin!(async { self.check(remote::send_stream(request, chunks).await).await });
         loop {
             let detail = format!("{} of {} MiB", sent_bytes.load(Ordering::Relaxed) >> 20, blob.size >> 20);
             progress.update_with_detail(step, &detail);
@@ -194,12 +193,16 @@ impl RegistryClient<'_> {
     }
 
     fn request(&self, method: Method, path: &str) -> RequestBuilder {
-        self.http.request(method, self.url(path)).bearer_auth(self.login.token.expose())
+        self.login.authorize(self.http.request(method, self.url(path)))
     }
 
-    /// Sends a request. An error response becomes its message.
     async fn send(&self, request: RequestBuilder) -> Result<Response> {
-        let response = request.send().await.context("the connection to the gateway failed")?;
+        self.check(remote::send(request).await).await
+    }
+
+    /// Converts an error response to its message.
+    async fn check(&self, sent: reqwest::Result<Response>) -> Result<Response> {
+        let response = sent.context("the connection to the gateway failed")?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);

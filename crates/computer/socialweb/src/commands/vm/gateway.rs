@@ -6,7 +6,7 @@ use super::webrtc::{SIGNALLING_TIMEOUT, TunnelOffer};
 use crate::account_names::Directory;
 use crate::arguments::remote::RemoteFlags;
 use crate::arguments::vm::DialFlags;
-use crate::remote::Session;
+use crate::remote::{Session, xrpc_error};
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 use atproto::xrpc::{self, Call};
@@ -61,7 +61,7 @@ fn nsid(method: &str) -> String {
 
 /// Returns the HTTP status and the name of an error that the gateway returned.
 fn status(error: &anyhow::Error) -> Option<(StatusCode, &str)> {
-    match error.downcast_ref()? {
+    match xrpc_error(error)? {
         xrpc::Error::Status { status, error, .. } => Some((*status, error)),
         _ => None,
     }

@@ -9,7 +9,6 @@ use crate::commands::deploy::wait::{
     POLL_INTERVAL, RETURN_TIMEOUT, URL_TIMEOUT, Wait, describe_failure, restore_advice,
 };
 use crate::output::{Progress, table};
-use crate::paths::Paths;
 use crate::remote::printable;
 use anyhow::{Result, bail, ensure};
 use deploy::project::{DeployedProject, DeployedService};
@@ -23,7 +22,6 @@ const MIN_REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Watch<'a> {
     pub(super) target: &'a Target,
-    pub(super) paths: &'a Paths,
     pub(super) deployed: &'a DeployedProject,
     pub(super) flags: &'a WaitFlags,
 }
@@ -65,7 +63,6 @@ impl Watch<'_> {
             if !has_failed && let Err(error) = self.check(service, app, &mut visitor, &mut progress).await {
                 errors.push(format!("{name}: {error:#}"));
             }
-            visitor.leave().await;
             let url = app.url.clone().unwrap_or_else(|| "-".to_owned());
             rows.push(vec![name.clone(), describe_release(release), describe_pods(app), url]);
         }
@@ -212,7 +209,7 @@ impl Watch<'_> {
             && !self.deployed.cluster_created
         {
             let name = service_to_restore(&self.deployed.services, releases).unwrap_or(release.name);
-            errors.push(restore_advice(&self.wait(name), self.paths).await);
+            errors.push(restore_advice(&self.wait(name)).await);
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Decides whether a `cluster` command uses the local server or a gateway. `docs/guides/remote.md` states the rules.
+//! Decides whether a command uses the local server or a saved login. `docs/guides/remote.md` states the rules.
 //!
-//! A gateway is the public API of a remote server. Flags take precedence over environment variables. With neither, the
-//! local server is used, unless it has never run and the user is logged in to a gateway. The client always uses a gateway.
+//! Flags take precedence over environment variables. With neither, the local server is used, unless it has never run
+//! and the user is logged in to a gateway. The client always uses a login.
 
-use super::backend::Backend;
-use crate::arguments::remote::RemoteFlags;
+use super::cluster::Backend;
+use crate::arguments::remote::{RemoteFlags, TargetFlags};
 use crate::paths::Paths;
 use crate::program::is_client;
 use crate::remote::{Login, Session, environment_token};
@@ -16,7 +16,16 @@ use std::time::Duration;
 /// background for the first time.
 const FIRST_START_DELAY: Duration = Duration::from_millis(250);
 
-pub(super) enum Target {
+/// What a command changes, if a change on the wrong server would do harm.
+#[derive(Clone, Copy)]
+pub(super) enum Change<'a> {
+    None,
+    Cluster(&'a str),
+    /// The members, the tokens or the webhook.
+    Account,
+}
+
+enum Target {
     /// The user selected the local server.
     Local,
     /// The user selected nothing, and the local server is the default.
@@ -25,12 +34,35 @@ pub(super) enum Target {
 }
 
 /// Whether a server has ever used the state directory. An unreadable directory counts as used.
-pub(crate) fn has_local_server(paths: &Paths) -> bool {
+pub(super) fn has_local_server(paths: &Paths) -> bool {
     !is_client() && paths.state().is_ok_and(|state| state.join("store").try_exists().unwrap_or(true))
 }
 
+/// Connects to the server that the flags select. If the local server is only the default, this fails for a `change`
+/// that the user could have meant for one of their logins.
+pub(super) async fn connect(paths: &Paths, flags: &TargetFlags, change: Change<'_>) -> Result<Session> {
+    let TargetFlags { local, remote } = flags;
+    // Clap misses a conflict between global flags on either side of the subcommand.
+    ensure!(!local || remote.gateway.is_none(), "--local cannot be used with --gateway");
+    let target = if *local { Target::Local } else { select(paths, remote).await? };
+    match (target, change) {
+        (Target::Gateway(login), _) => return Session::new(*login),
+        (Target::LocalByDefault, Change::None) => print_default_notice(remote),
+        (Target::LocalByDefault, Change::Cluster(name)) => ensure_unambiguous(remote, name).await?,
+        (Target::LocalByDefault, Change::Account) => {
+            if let Some(Login { gateway, .. }) = saved_logins(remote).first() {
+                bail!(
+                    "this host has a server, and you are logged in to {gateway}; pass --local or --gateway {gateway}"
+                );
+            }
+        }
+        (Target::Local, _) => {}
+    }
+    Session::local(paths).await
+}
+
 /// Selects the target of a command that has no `--local` flag.
-pub(super) async fn select(paths: &Paths, flags: &RemoteFlags) -> Result<Target> {
+async fn select(paths: &Paths, flags: &RemoteFlags) -> Result<Target> {
     if is_client() {
         let login = flags.config.login_store()?.select(flags.selected_gateway()?.as_ref())?;
         return Ok(Target::Gateway(Box::new(login)));
@@ -65,12 +97,12 @@ pub(super) async fn select(paths: &Paths, flags: &RemoteFlags) -> Result<Target>
     Ok(Target::LocalByDefault)
 }
 
-/// Fails if `name` could also mean a cluster on a gateway. Guards destructive commands on [`Target::LocalByDefault`].
-pub(super) async fn ensure_unambiguous(flags: &RemoteFlags, name: &str) -> Result<()> {
+/// Fails if `name` could also mean a cluster on a gateway.
+async fn ensure_unambiguous(flags: &RemoteFlags, name: &str) -> Result<()> {
     for login in saved_logins(flags) {
         let gateway = login.gateway.clone();
         let choice = format!("pass --local or --gateway {gateway}");
-        match Backend::Gateway(Box::new(Session::new(login)?)).find_visible(name).await {
+        match Backend::new(Session::new(login)?).find_visible(name).await {
             Ok(None) => {}
             Ok(Some(_)) => bail!("the local server is the default, but {gateway} has a cluster {name:?}; {choice}"),
             Err(_) => bail!("cannot check whether {gateway} also has a cluster {name:?}; {choice}"),
@@ -80,7 +112,7 @@ pub(super) async fn ensure_unambiguous(flags: &RemoteFlags, name: &str) -> Resul
 }
 
 /// Reminds an interactive user who is logged in that the command does not use the gateway.
-pub(super) fn print_default_notice(flags: &RemoteFlags) {
+fn print_default_notice(flags: &RemoteFlags) {
     if std::io::stderr().is_terminal()
         && let Some(login) = saved_logins(flags).first()
     {
