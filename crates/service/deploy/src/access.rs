@@ -1,5 +1,4 @@
-//! Reads and changes the access settings of a cluster. The gateway's methods and the commands for the local server both
-//! call these functions. `workspace` is always connected to the Cluster's workspace.
+//! Reads and changes the access settings of a cluster. `workspace` is always connected to the Cluster's workspace.
 
 use crate::cluster_settings::is_preview;
 use crate::{Error, MAX_ATTEMPTS, name_of};

@@ -131,6 +131,10 @@ impl App {
     pub async fn list(client: &Client, cluster: &Cluster) -> Result<Vec<Self>, Error> {
         let options = ListOptions::labels(managed_selector());
         let deployments = client.dynamic(Kind::Deployment.api_kind()).list(NAMESPACE, &options).await?;
+        if deployments.is_empty() {
+            return Ok(Vec::new());
+        }
+        let has_pods = !cluster.is_asleep() || cluster.status.nodes != Some(0);
         let ingresses = client.dynamic(Kind::Ingress.api_kind()).list(NAMESPACE, &options).await?;
         let health = Health::list(client, &deployments).await?;
         let mut apps = Vec::new();
@@ -139,7 +143,9 @@ impl App {
             let ingress =
                 ingresses.iter().find(|ingress| ingress["metadata"]["name"] == deployment["metadata"]["name"]);
             let mut app = Self::new(cluster, deployment, ingress.unwrap_or(&Value::Null), health);
-            app.check_pods(client, deployment).await?;
+            if has_pods {
+                app.check_pods(client, deployment).await?;
+            }
             apps.push(app);
         }
         Ok(apps)

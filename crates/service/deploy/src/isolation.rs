@@ -43,8 +43,7 @@ impl Change {
         Ok(())
     }
 
-    /// Applies the part of the change that also works for a stopped cluster.
-    pub async fn apply_outbound(self, workspace: &Client, cluster: &Cluster) -> Result<(), Error> {
+    async fn apply_outbound(self, workspace: &Client, cluster: &Cluster) -> Result<(), Error> {
         let Some(setting) = self.outbound else { return Ok(()) };
         // The caller's rights were checked for this cluster, and not for a later one with its name.
         let metadata = json!({"uid": cluster.metadata.uid, "annotations": {outbound::ANNOTATION: setting}});

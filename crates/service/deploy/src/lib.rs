@@ -1,8 +1,8 @@
 //! Turns an image and a port into Kubernetes objects, and runs and reports their rollout.
 //!
-//! The `deploy` command calls this crate directly for the local server, and through the gateway's `deployImage` and
-//! `getRollout` otherwise. A client only submits a release, with one write of the app's Deployment, and watches it. The
-//! server's controller records the release, judges it, and returns to the last one that worked.
+//! The gateway's methods, such as `deployImage` and `getRollout`, call this crate. They only submit a release, with one
+//! write of the app's Deployment, and watch it. The server's controller records the release, judges it, and returns to the
+//! last one that worked.
 
 pub mod access;
 mod apply;

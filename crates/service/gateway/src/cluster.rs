@@ -7,7 +7,7 @@ use crate::auth::Caller;
 use crate::{Error, ErrorKind, Result};
 use api::access::AccessMode;
 use api::account::MemberRole;
-use api::{API_VERSION, Cluster, ClusterPhase};
+use api::{API_VERSION, Cluster, ClusterPhase, ClusterSpec};
 use apimachinery::k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use controller_runtime::{Client, ClientOptions, ListOptions};
 use serde::{Deserialize, Serialize};
@@ -99,6 +99,15 @@ pub(crate) fn not_found(name: &str) -> Error {
     ErrorKind::ClusterNotFound.with(format!("this account has no cluster {name:?}"))
 }
 
+pub(crate) fn new_cluster(name: &str, spec: ClusterSpec, access: Option<AccessMode>) -> Cluster {
+    let mut cluster = Cluster { api_version: API_VERSION.into(), kind: "Cluster".into(), spec, ..Cluster::default() };
+    cluster.metadata.name = Some(name.to_owned());
+    if access == Some(AccessMode::Private) {
+        cluster.set_access_mode(AccessMode::Private);
+    }
+    cluster
+}
+
 impl Caller {
     #[expect(clippy::disallowed_methods, reason = "this is the charged form")]
     pub(crate) fn workspace(&self) -> Client {
@@ -159,12 +168,7 @@ impl Caller {
             return Err(not_found(name));
         }
         let workspace = self.workspace();
-        let mut cluster = Cluster { api_version: API_VERSION.into(), kind: "Cluster".into(), ..Cluster::default() };
-        cluster.metadata.name = Some(name.to_owned());
-        cluster.spec.running = Some(running);
-        if access == Some(AccessMode::Private) {
-            cluster.set_access_mode(AccessMode::Private);
-        }
+        let cluster = new_cluster(name, ClusterSpec { running: Some(running), ..ClusterSpec::default() }, access);
         match workspace.create(&cluster).await {
             Ok(created) => Ok(created),
             // A concurrent call may have created it.

@@ -6,9 +6,13 @@ use crate::auth::Caller;
 use crate::cluster::{ClusterName, Phase, check_ready};
 use api::Cluster;
 use deploy::{App, AppDetails, AppList, LogQuery, Rollback};
+use futures_util::{StreamExt, stream};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
+
+/// Overlaps the round trips to an external store. Each of these reads is charged to the account.
+const CONCURRENT_CLUSTERS: usize = 4;
 
 /// The fields that select an app.
 #[derive(Deserialize)]
@@ -27,24 +31,30 @@ pub(super) fn author(caller: &Caller) -> String {
     name.unwrap_or(user.did.as_str()).to_owned()
 }
 
-/// `listApps`.
+/// `listApps`. It only reads the store, so it neither wakes nor loads a cluster.
 pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
     struct Filter {
         cluster: Option<ClusterName>,
     }
-    let clusters = match input.parse::<Filter>()?.cluster {
+    let mut clusters = match input.parse::<Filter>()?.cluster {
         Some(name) => vec![caller.cluster(&name).await?],
         None => caller.clusters().await?,
     };
+    clusters.retain(|cluster| Phase::of(cluster) != Phase::Draining);
+    let caller = &caller;
+    let read = |cluster: Cluster| async move {
+        let apps = apps_of(caller, &cluster).await;
+        (cluster, apps)
+    };
+    let mut reads = stream::iter(clusters).map(read).buffered(CONCURRENT_CLUSTERS);
     let mut list = AppList::default();
     let mut reservation = caller.budget.reservation();
-    for cluster in clusters.iter().filter(|cluster| Phase::of(cluster) != Phase::Draining) {
-        let apps = apps_of(&caller, cluster).await;
+    while let Some((cluster, apps)) = reads.next().await {
         // Only the name of an image has no limit. The list and the output each hold a copy.
         let image_bytes: usize = apps.iter().flatten().map(|app| app.image.len()).sum();
         reservation.add_bytes(2 * image_bytes as u64).await?;
-        list.add(cluster, apps);
+        list.add(&cluster, apps);
     }
     Ok(json!(list))
 }

@@ -6,15 +6,16 @@
 
 pub(crate) mod temporary;
 
-use super::{Call, datetime, kubeconfigs};
+use super::{Call, datetime, kubeconfigs, omit_nulls};
 use crate::auth::Caller;
-use crate::cluster::{ClusterName, Phase, check_not_draining, name_of, not_found};
+use crate::cluster::{ClusterName, Phase, check_not_draining, name_of, new_cluster, not_found};
 use crate::permissions::Action;
 use crate::permissions::test_clusters::TOKEN_ISSUER_PREFIX;
 use crate::service::Gateway;
 use crate::{Error, Result};
-use api::Cluster;
-use api::account::CertificateRecord;
+use api::access::AccessMode;
+use api::account::{CertificateRecord, MemberRole};
+use api::{Cluster, ClusterSpec};
 use atproto::Did;
 use controller_runtime::{DeleteOptions, Patch};
 use jiff::Timestamp;
@@ -27,10 +28,45 @@ const NO_CLOUD_WARNING: &str = "this server has no cloud account, so the cluster
 
 /// `createCluster`.
 pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Request {
+        name: ClusterName,
+        access: Option<AccessMode>,
+        spec: Option<Map<String, Value>>,
+    }
+    if let Request { name, access, spec: Some(spec) } = input.parse()? {
+        return create_with_spec(&caller, &name, access, spec).await;
+    }
     let cluster = crate::private_sites::methods::ensure_cluster(&caller, &input).await?;
     let cluster = set_running(&caller, cluster, true).await?;
     check_not_draining(&cluster)?;
     Ok(json!({"phase": Phase::of(&cluster)}))
+}
+
+/// Creates a cluster in one write, so that it never exists without its settings.
+async fn create_with_spec(
+    caller: &Caller,
+    name: &str,
+    access: Option<AccessMode>,
+    mut spec: Map<String, Value>,
+) -> Result<Value> {
+    remove_empty_sections(&mut spec);
+    if let Some(member) = &caller.member {
+        member.check_account(if spec.is_empty() { MemberRole::Edit } else { MemberRole::Admin })?;
+    }
+    check_caller_spec(caller, &spec)?;
+    let cluster = caller.workspace().create(&new_cluster(name, decode_spec(spec)?, access)).await?;
+    Ok(output_with_warnings(caller, cluster))
+}
+
+fn remove_empty_sections(spec: &mut Map<String, Value>) {
+    spec.retain(|_, section| section.as_object().is_none_or(|fields| !fields.is_empty()));
+}
+
+/// Decodes the settings of a new cluster, in which null selects the default.
+fn decode_spec(spec: Map<String, Value>) -> Result<ClusterSpec> {
+    let sections: Value = spec.into_iter().map(|(name, section)| (name, omit_nulls(section))).collect();
+    serde_json::from_value(omit_nulls(sections)).map_err(|error| Error::invalid(format!("spec: {error}")))
 }
 
 /// `controlPlaneUp`.

@@ -1,17 +1,16 @@
 //! The method that creates or forks a cluster that expires. It is the only one with which a token creates a test cluster.
 
-use super::{check_caller_spec, output_with_warnings};
+use super::{check_caller_spec, decode_spec, output_with_warnings, remove_empty_sections};
 use crate::auth::Caller;
-use crate::cluster::{ClusterName, check_not_draining, name_of};
+use crate::cluster::{ClusterName, check_not_draining, name_of, new_cluster};
 use crate::methods::Call;
 use crate::permissions::test_clusters::DEFAULT_NAME_PREFIX;
 use crate::registry::{loaded_images, pull_scope};
 use crate::transfers::CopyOptions;
 use crate::{Error, ErrorKind, Result};
-use api::access::AccessMode;
+use api::Cluster;
 use api::account::MemberRole;
 use api::expiry::{EXPIRES_AT_ANNOTATION, TEST_TOKEN_ANNOTATION};
-use api::{API_VERSION, Cluster};
 use controller_runtime::{DeleteOptions, Patch};
 use data_encoding::HEXLOWER;
 use deploy::isolation;
@@ -43,7 +42,7 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     if options.isolation() != isolation::Change::default() && fork_of.is_none() {
         return Err(Error::invalid("the settings for outbound connections and CronJobs need a fork; name its source"));
     }
-    spec.retain(|_, section| section.as_object().is_none_or(|fields| !fields.is_empty()));
+    remove_empty_sections(&mut spec);
     check_lifetime(expires_after_seconds, caller.token().is_some())?;
     check_rights(&caller, &spec)?;
     check_caller_spec(&caller, &spec)?;
@@ -77,25 +76,19 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
         caller.gateway.sessions.extend_for_cleanup(token, expires_at + CLEANUP_PERIOD).await?;
         annotations.insert(TEST_TOKEN_ANNOTATION.to_owned(), token.test_cluster_annotation());
     }
-    let mut cluster = match &source {
+    let cluster = match &source {
         Some(source) => {
             check_not_draining(source)?;
             let options = CopyOptions { stopped: false, expires_at: Some(expires_at), ..options };
-            caller.fork(source, &name, options).await?
+            let fork = caller.fork(source, &name, options).await?;
+            configure(&caller, &fork, annotations, spec).await?
         }
         None => {
-            let mut cluster = Cluster { api_version: API_VERSION.into(), kind: "Cluster".into(), ..Cluster::default() };
-            cluster.metadata.name = Some(name.clone());
-            cluster.metadata.annotations = Some(annotations.clone());
-            if options.access == Some(AccessMode::Private) {
-                cluster.set_access_mode(AccessMode::Private);
-            }
+            let mut cluster = new_cluster(&name, decode_spec(spec)?, options.access);
+            cluster.metadata.annotations.get_or_insert_default().extend(annotations);
             caller.workspace().create(&cluster).await?
         }
     };
-    if source.is_some() || !spec.is_empty() {
-        cluster = configure(&caller, &cluster, annotations, spec).await?;
-    }
     tracing::info!(did = %caller.account.did, cluster = %name, %expires_at, "created a temporary cluster");
     // A client would repeat the call after `ClusterInitializing`, and so create a second cluster.
     let cluster = caller.ready_cluster(&name).await.unwrap_or(cluster);
