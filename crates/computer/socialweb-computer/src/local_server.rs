@@ -6,9 +6,11 @@ use crate::commands::status::state_hint;
 use crate::kubeconfig;
 use crate::output::Progress;
 use crate::paths::Paths;
+use crate::remote::gateway_nsid;
 use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
-use atproto::http::{self, ErrorKind, Request};
+use atproto::http::{self, ErrorKind};
+use atproto::xrpc::Call;
 use atproto::{HttpClient, HttpOptions};
 use controller_runtime::ClientError;
 use gateway_protocol::files::GATEWAY_SOCKET;
@@ -98,8 +100,10 @@ async fn probe_socket(socket: &Path) -> Result<PathBuf> {
         path = format!("/proc/self/fd/{}/{GATEWAY_SOCKET}", opened.as_raw_fd()).into();
     }
     let options = HttpOptions { unix_socket: Some(path.clone()), timeout: PROBE_TIMEOUT, ..HttpOptions::default() };
-    let response = HttpClient::new(options).send(Request::get("http://localhost/healthz".parse()?)).await?;
-    ensure!(response.status.is_success(), "the gateway has responded with {}", response.status);
+    // Unlike `/healthz`, this query needs the store and the replica that serves the account.
+    let query = Call::query(&gateway_nsid("getCluster")).param("name", "probe");
+    let response = HttpClient::new(options).send(query.to_request(&"http://localhost".parse()?)).await?;
+    ensure!(!response.status.is_server_error(), "the gateway has responded with {}", response.status);
     // The path must stay valid until the command ends.
     std::mem::forget(directory);
     Ok(path)

@@ -1,4 +1,4 @@
-//! The `deploy` command, locally and through a gateway, and the gateway's methods for a running workload.
+//! The `deploy` command, and the gateway's methods for a running workload.
 
 mod compose;
 mod shell;

@@ -1,7 +1,7 @@
-//! `login`, `logout`, `whoami`, and the `cluster` commands on a gateway.
+//! `login`, `logout`, `whoami`, the `cluster` commands, and the choice of their server.
 //!
-//! A *gateway* is a server's user-facing HTTP API. The CLI manages clusters either through a gateway that it is logged
-//! in to, or *locally* through a server's state directory. `login` prints a code that the user approves in a browser.
+//! A *gateway* is a server's user-facing HTTP API. The CLI is either logged in to one, or uses it *locally*, as the
+//! operator, through the socket in its state directory. `login` prints a code that the user approves in a browser.
 //! Names such as `first.test` are AT Protocol user names (*handles*), and a *DID* is a user's permanent ID. An *exec
 //! kubeconfig* runs the CLI as a kubectl credential plugin.
 
@@ -97,33 +97,41 @@ fn a_remote_cluster_reports_its_blockers_and_sleeps_on_request() -> Result<()> {
 }
 
 #[test]
-fn cluster_commands_print_the_same_locally_and_on_a_gateway() -> Result<()> {
-    let fixture = Fixture::new()?;
-    let Fixture { cli, gateway, .. } = &fixture;
-    let state = gateway.env.directory().join("state");
+fn the_operator_needs_no_login_even_with_a_long_state_path() -> Result<()> {
+    let env = TestEnv::simulated(&[])?;
+    let cli = Cli::new(Artifacts::from_environment()?)?;
+    // This path does not fit into the address of a socket.
+    let state = cli.home().join("s".repeat(120));
+    std::os::unix::fs::symlink(env.directory().join("state"), &state)?;
     let local = [("SOCIALWEB_STATE", &*state.to_string_lossy())];
-    let variable_parts = regex::Regex::new(r"(?m)after .* ms|^(url|logical cluster|condition):.*\n|  \d+[sm]\w*$")?;
     for (command, expected) in [
-        ("list", "no clusters"),
-        ("create ci --memory 1Gi --hold 5m", "is Ready"),
-        ("create ci", "already exists"),
-        ("update ci --cpus 2 --reset memory", "--hold 300s --cpus 2\n"),
-        ("stop ci", "is stopped"),
-        ("list", "Stopped"),
-        ("start ci", "is Ready"),
-        ("get ci", "Ready"),
-        ("delete ci", "is deleted"),
-        ("start ci", "there is no cluster"),
+        ("cluster list", "no clusters"),
+        ("cluster create ci --memory 1Gi --hold 5m", "is Ready"),
+        ("cluster create ci", "already exists"),
+        ("cluster create bad --sleep-exempt-path healthz", "must begin with a slash"),
+        ("cluster get bad", "there is no cluster"),
+        ("cluster update ci --cpus 2 --reset memory", "--hold 300s --cpus 2\n"),
+        ("cluster stop ci", "is stopped"),
+        ("cluster list", "Stopped"),
+        ("cluster start ci", "is Ready"),
+        ("cluster kubeconfig ci --lifetime 7d", "admin@ci"),
+        ("cluster list-kubeconfigs ci", "Valid"),
+        ("whoami", "name:         operator"),
+        ("whoami", "clusters:     1\n"),
+        ("member list", "no members"),
+        ("token create ci --cluster ci", "shown only once"),
+        ("token list", "operator"),
+        ("webhook get", "no webhook"),
+        ("cluster delete ci", "is deleted"),
+        ("cluster start ci", "there is no cluster"),
     ] {
-        let run = |variables| -> Result<String> {
-            let result = cli.run_with_env(&format!("cluster {command}"), variables)?;
-            let text = if result.status.success() { result.output } else { result.errors };
-            Ok(format!("{}: {}", result.status, variable_parts.replace_all(&text, "")))
-        };
-        let (local, remote) = (run(&local[..])?, run(&[])?);
-        ensure!(local == remote && remote.contains(expected), "{command}:\n{local}\n{remote}");
+        let result = cli.run_with_env(command, &local)?;
+        ensure!(result.output.contains(expected) || result.errors.contains(expected), "{command}: {result:?}");
     }
-    fixture.gateway.env.teardown()
+    ensure!(!cli.home().join("config").exists(), "a login was saved");
+    fs::remove_file(env.directory().join("state/gateway.sock"))?;
+    cli.run_with_env("cluster list", &local)?.expect_error("If it is of an older release, restart it")?;
+    env.teardown()
 }
 
 #[test]
@@ -137,7 +145,7 @@ fn a_login_does_not_redirect_local_commands_and_an_ambiguous_delete_fails() -> R
     cli.output("cluster create ci")?;
     cli.output("cluster create only-local")?;
     probe(&cli.kubectl("exec", "only-local --exec")?)?.ok()?;
-    cli.run("cluster list-kubeconfigs ci")?.expect_error("pass --gateway")?;
+    cli.run("token create ci --cluster ci")?.expect_error("pass --local or --gateway")?;
 
     let variables = [("SOCIALWEB_GATEWAY", url.as_str()), ("SOCIALWEB_STATE", "state/socialweb-computer")];
     for (flag, is_local) in [("", false), ("--local", true), ("--state state/socialweb-computer", true)] {
@@ -173,9 +181,9 @@ fn errors_name_the_cause_and_change_nothing() -> Result<()> {
         ("login first.test --gateway URL/console", "without a path"),
         ("login first.test --gateway URL --certificate-authority notes", "must contain PEM"),
         ("login second.test --gateway URL", "already logged in"),
-        ("login unlisted.test --gateway URL --config other", "Forbidden"),
+        ("login unlisted.test --gateway URL --config other", "is not allowed"),
         (&format!("cluster list --gateway {}", network.pds_url()), "not logged in to"),
-        ("cluster create a&name=b", "InvalidRequest"),
+        ("cluster create a&name=b", "a cluster name must have"),
         ("cluster kubeconfig typo", "there is no cluster"),
         ("cluster kubeconfig typo --lifetime 0", "from 1m to 24h"),
     ] {

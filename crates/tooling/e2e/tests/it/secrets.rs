@@ -3,16 +3,15 @@
 mod lifecycle;
 mod openbao;
 
-use crate::remote_cli::Fixture;
 use anyhow::{Result, ensure};
 use e2e::gateway::{Credential, GatewayEnv, User, local_network};
-use e2e::{Cli, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Cli, Mode, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::fs;
 
 const PASSWORD: &str = "correct-horse-battery";
 
-/// Uses every command on a new cluster `dev`. The flag `target` selects the local server or a gateway.
+/// Uses every command on a new cluster `dev`. The flag `target` selects the server.
 fn use_every_command(cli: &Cli, target: &str) -> Result<()> {
     let line = |command: &str, flags: &str| format!("secret {command} dev apps/db {flags} {target}");
     let run = |command: &str, flags: &str| cli.run(&line(command, flags));
@@ -67,17 +66,18 @@ fn use_every_command(cli: &Cli, target: &str) -> Result<()> {
 }
 
 #[test]
-fn the_commands_work_on_the_local_server_and_on_a_gateway() -> Result<()> {
+fn the_commands_work_and_leave_no_value_in_a_file() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (policy, audit_log) = (directory.path().join("policy.yaml"), directory.path().join("audit.log"));
     fs::write(&policy, "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: RequestResponse}]}")?;
-    let fixture = Fixture::with_flags(&[
-        &format!("--audit-policy-file={}", policy.display()),
-        &format!("--audit-log-path={}", audit_log.display()),
-    ])?;
-    let (cli, server) = (&fixture.cli, fixture.gateway.env.directory());
-    use_every_command(cli, &format!("--state={}", server.join("state").display()))?;
-    use_every_command(cli, &format!("--gateway={}", fixture.gateway.url))?;
+    let env = TestEnv::with_mode(
+        Mode::ChildProcess,
+        &[&format!("--audit-policy-file={}", policy.display()), &format!("--audit-log-path={}", audit_log.display())],
+    )?;
+    let cli = Cli::new(Artifacts::from_environment()?)?;
+    let server = env.directory();
+    let target = format!("--state={}", server.join("state").display());
+    use_every_command(&cli, &target)?;
 
     for (flags, input, expected) in [
         ("a", "", "--from-file"),
@@ -95,17 +95,18 @@ fn the_commands_work_on_the_local_server_and_on_a_gateway() -> Result<()> {
         ("a --from-json -", r#"{"port": 5432}"#, r#"the value of "port" is not a string"#),
         ("a --from-json -", &format!("[{PASSWORD:?}]"), "a JSON object of strings"),
     ] {
-        let errors =
-            cli.run_with_input(&format!("secret put dev {flags}"), input.as_bytes())?.expect_error(expected)?;
+        let errors = cli
+            .run_with_input(&format!("secret put dev {flags} {target}"), input.as_bytes())?
+            .expect_error(expected)?;
         ensure!(!errors.contains(PASSWORD), "{errors}");
     }
 
-    until("the audit event", WAIT_TIMEOUT, || Ok(fs::read_to_string(&audit_log)?.contains("method=purgeSecret")))?;
+    until("the audit event", WAIT_TIMEOUT, || Ok(fs::read_to_string(&audit_log)?.contains("purgeSecret")))?;
     let store = fs::read_dir(server.join("state/store"))?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     for file in store.into_iter().chain([audit_log, server.join("serve.log")]) {
         ensure!(!String::from_utf8_lossy(&fs::read(&file)?).contains(PASSWORD), "{} has the value", file.display());
     }
-    fixture.gateway.env.teardown()
+    env.teardown()
 }
 
 #[test]

@@ -143,8 +143,11 @@ fn a_repeated_run_does_not_restart_a_database_whose_data_has_no_claim_yet() -> R
     fixture.gateway.env.teardown()
 }
 
-/// `server` has the flags that select the local server, or none.
-fn check_further_app(cli: &Cli, server: &str) -> Result<()> {
+#[test]
+fn a_further_app_has_a_private_url() -> Result<()> {
+    let env = TestEnv::simulated(&[LISTEN_FLAG])?;
+    let cli = &Cli::new(Artifacts::from_environment()?)?;
+    let server = format!("--state {}", env.directory().join("state").display());
     let script = "mkdir /www; echo served > /www/index.html; httpd -f -p 80 -h /www";
     let deploy =
         |flags: &str| deploy_script(cli, &format!("{IMAGE} {server} --cluster shop --port 80 {flags}"), script);
@@ -168,21 +171,7 @@ fn check_further_app(cli: &Cli, server: &str) -> Result<()> {
     search.expect("/", 401, "This site is private")?;
     deploy("--name search --url-access public --no-wait")?.ok()?;
     search.wait_for("/", 200, "served")?;
-    cli.output(&format!("{server} cluster delete shop")).map(drop)
-}
-
-#[test]
-fn a_further_app_has_a_private_url_on_a_gateway() -> Result<()> {
-    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
-    check_further_app(&fixture.cli, "")?;
-    fixture.gateway.env.teardown()
-}
-
-#[test]
-fn a_further_app_has_a_private_url_on_the_local_server() -> Result<()> {
-    let env = TestEnv::simulated(&[LISTEN_FLAG])?;
-    let cli = Cli::new(Artifacts::from_environment()?)?;
-    check_further_app(&cli, &format!("--state {}", env.directory().join("state").display()))?;
+    cli.output(&format!("{server} cluster delete shop"))?;
     env.teardown()
 }
 

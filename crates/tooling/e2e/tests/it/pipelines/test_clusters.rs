@@ -171,39 +171,37 @@ spec: {defaultBackend: {service: {name: shop, port: {number: 80}}}}";
     }
 
     #[test]
-    fn a_login_and_the_local_server_pass_on_signals_and_exit_codes() -> Result<()> {
+    fn a_run_passes_on_signals_and_exit_codes() -> Result<()> {
         let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
         let cli = &fixture.cli;
         let state = fixture.gateway.env.directory().join("state");
-        let origin = atproto::http::origin(&fixture.gateway.url);
-        for target in [("SOCIALWEB_GATEWAY", origin.as_str()), ("SOCIALWEB_STATE", &*state.to_string_lossy())] {
-            let run = |line: &str| cli.run_with_env(line, &[target]);
-            run("cluster create staging --sleep-after 1h")?.ok()?;
-            let kubectl = fixture.gateway.kubectl(&run("cluster kubeconfig staging")?.ok()?)?;
-            kubectl.run_ok(&["create", "configmap", "data"])?;
-            for (flags, script, exit_code) in [
-                ("", r#""$KUBECTL" get namespace default"#, 0),
-                ("", r#""$KUBECTL" get configmap data"#, 1),
-                ("--fork-of staging", r#""$KUBECTL" get configmap data"#, 0),
-                ("--memory 1Gi", "trap 'exit 9' TERM; kill -TERM $PPID; while true; do sleep 1; done", 9),
-                ("", "kill -KILL $$", 137),
-            ] {
-                let result = Cli::run_command(run_script(cli, flags, script)?.envs([target]))?;
-                ensure!(result.status.code() == Some(exit_code), "{target:?}: {result:?}");
-            }
-            assert_eq!(run("cluster run -- no-such-program")?.status.code(), Some(127));
-            run("cluster run --load missing.tar -- true")?.expect_error("neither a file nor")?;
-            run("cluster run --expires-after 2d -- true")?.expect_error("the maximum is 24h")?;
-
-            ensure!(run("cluster fork staging copy --expires-after 1h")?.ok()?.contains("it expires at"));
-            run("cluster create staging --expires-after 1s")?.expect_error("already exists")?;
-            run("cluster create brief --expires-after 5s")?.ok()?;
-            ensure!(run("cluster list")?.ok()?.contains("never"));
-            for name in ["staging", "copy"] {
-                run(&format!("cluster delete {name}"))?.ok()?;
-            }
-            until("no clusters", WAIT_TIMEOUT, || Ok(run("cluster list")?.ok()?.contains("no clusters")))?;
+        let target = ("SOCIALWEB_STATE", &*state.to_string_lossy());
+        let run = |line: &str| cli.run_with_env(line, &[target]);
+        run("cluster create staging --sleep-after 1h")?.ok()?;
+        let kubectl = fixture.gateway.kubectl(&run("cluster kubeconfig staging")?.ok()?)?;
+        kubectl.run_ok(&["create", "configmap", "data"])?;
+        for (flags, script, exit_code) in [
+            ("", r#""$KUBECTL" get namespace default"#, 0),
+            ("", r#""$KUBECTL" get configmap data"#, 1),
+            ("--fork-of staging", r#""$KUBECTL" get configmap data"#, 0),
+            ("--memory 1Gi", "trap 'exit 9' TERM; kill -TERM $PPID; while true; do sleep 1; done", 9),
+            ("", "kill -KILL $$", 137),
+        ] {
+            let result = Cli::run_command(run_script(cli, flags, script)?.envs([target]))?;
+            ensure!(result.status.code() == Some(exit_code), "{result:?}");
         }
+        assert_eq!(run("cluster run -- no-such-program")?.status.code(), Some(127));
+        run("cluster run --load missing.tar -- true")?.expect_error("neither a file nor")?;
+        run("cluster run --expires-after 2d -- true")?.expect_error("the maximum is 24h")?;
+
+        ensure!(run("cluster fork staging copy --expires-after 1h")?.ok()?.contains("it expires at"));
+        run("cluster create staging --expires-after 1s")?.expect_error("already exists")?;
+        run("cluster create brief --expires-after 5s")?.ok()?;
+        ensure!(run("cluster list")?.ok()?.contains("never"));
+        for name in ["staging", "copy"] {
+            run(&format!("cluster delete {name}"))?.ok()?;
+        }
+        until("no clusters", WAIT_TIMEOUT, || Ok(run("cluster list")?.ok()?.contains("no clusters")))?;
         fixture.gateway.env.teardown()
     }
 

@@ -1,4 +1,4 @@
-//! The commands for private clusters behave alike on a gateway and on the local server.
+//! The commands for private clusters.
 
 mod long {
     use crate::copies::restores::{BackupDirectory, back_up};
@@ -13,18 +13,15 @@ mod long {
     use serde_json::{Value, json};
     use std::process::Command;
 
-    /// The CLI of a fixture, for its gateway or for its local server.
+    /// The CLI of a fixture, as the operator of its server.
     struct Client<'a> {
         fixture: &'a Fixture,
-        is_local: bool,
     }
 
     impl Client<'_> {
         fn command(&self, line: &str) -> Command {
             let mut command = self.fixture.cli.command(line);
-            if self.is_local {
-                command.env("SOCIALWEB_STATE", self.fixture.gateway.env.directory().join("state"));
-            }
+            command.env("SOCIALWEB_STATE", self.fixture.gateway.env.directory().join("state"));
             command
         }
 
@@ -45,18 +42,16 @@ mod long {
         }
     }
 
-    fn on_both_targets(test: fn(&Client<'_>) -> Result<()>) -> Result<()> {
+    fn as_operator(test: fn(&Client<'_>) -> Result<()>) -> Result<()> {
         let backups = BackupDirectory::new()?;
         let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG, &backups.flag(), "--backup-interval=0"])?;
-        for is_local in [false, true] {
-            test(&Client { fixture: &fixture, is_local })?;
-        }
+        test(&Client { fixture: &fixture })?;
         fixture.gateway.env.teardown()
     }
 
     #[test]
     fn each_copy_has_the_protections_that_no_flag_lifts() -> Result<()> {
-        on_both_targets(|client| {
+        as_operator(|client| {
             client.output("cluster create source")?;
             client.kubectl("source")?.run_ok(&[
                 "create",
@@ -66,7 +61,7 @@ mod long {
                 IMAGE,
                 "--schedule=0 0 29 2 *",
             ])?;
-            let archive = if client.is_local { "local.cluster" } else { "remote.cluster" };
+            let archive = "source.cluster";
             client.output(&format!("cluster export source {archive}"))?;
             back_up(&client.fixture.gateway.env)?;
             for command in [
@@ -105,7 +100,7 @@ mod long {
 
     #[test]
     fn deploy_checks_the_url_of_a_private_app_and_leaves_no_secret() -> Result<()> {
-        on_both_targets(|client| {
+        as_operator(|client| {
             let script = format!("mkdir -p /www; echo {PAGE} > /www/index.html; httpd -f -p 80 -h /www");
             let deploy = |flags: &str| -> Result<String> {
                 let mut command = client.command(&format!("deploy {IMAGE} --name shop --port 80 {flags} -- sh -c"));
