@@ -34,21 +34,22 @@ pub(crate) struct ThisHost;
 impl LocalServer for ThisHost {
     async fn wait_for_socket(&self, paths: &Paths) -> Result<PathBuf> {
         let socket = paths.state()?.join(GATEWAY_SOCKET);
-        let started = Instant::now();
         let probe = || async {
-            let cause = match probe_socket(&socket).await {
-                Ok(path) => return Ok(Some(path)),
-                Err(cause) => cause,
-            };
-            // The API server starts first, and its error names a problem such as an unavailable store.
+            if let Ok(path) = probe_socket(&socket).await {
+                return Ok(Some(path));
+            }
+            // The API server's error names a problem such as an unavailable store.
             root::probe(paths).await?;
-            let is_closed = matches!(cause.downcast_ref(), Some(http::Error { kind: ErrorKind::Connect(_), .. }));
-            if is_closed && started.elapsed() >= LAUNCH_TIMEOUT { Ok(None) } else { Err(cause) }
+            // A server opens its socket before its API.
+            match probe_socket(&socket).await {
+                Err(error) if is_closed(&error) => Ok(None),
+                result => result.map(Some),
+            }
         };
         wait_for_response(paths, probe).await?.with_context(|| {
             format!(
                 "the running server does not listen on {}. If it is of an older release, restart it with this \
-                 program, or run `socialweb-computer service upgrade`",
+                 program, or run `socialweb-computer service upgrade`; otherwise see its log",
                 socket.display()
             )
         })
@@ -107,4 +108,8 @@ async fn probe_socket(socket: &Path) -> Result<PathBuf> {
     // The path must stay valid until the command ends.
     std::mem::forget(directory);
     Ok(path)
+}
+
+fn is_closed(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(http::Error { kind: ErrorKind::Connect(_), .. }))
 }
