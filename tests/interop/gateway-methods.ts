@@ -311,6 +311,7 @@ async function checkMembers(): Promise<void> {
 }
 
 async function checkOperatorMethods(): Promise<void> {
+  await assert.rejects(call("createConsoleLink"), /on the server can create a link/);
   const needsOperator = /needs the session of an operator/;
   for (const method of ["listAccounts", "getDoctorReport"]) await assert.rejects(call(method), needsOperator);
   await assert.rejects(call("getAccountRequests", { subject: pds.did, name }), needsOperator);

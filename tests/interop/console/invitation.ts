@@ -166,6 +166,6 @@ await runScenario(
   [
     /status of 404 .*getInvitation/,
     /status of 400 .*(createInvitation|updateClusterAccess|createAccessCredential)/,
-    /status of 403 .*forkCluster/,
+    /status of 403 .*(forkCluster|access\/authorize)/,
   ],
 );

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { input, runScenario, screenshot } from "./harness.ts";
+import { runScenario, screenshot } from "./harness.ts";
 import {
   MARKUP,
   assertMarkupIsText,

@@ -121,6 +121,8 @@ pub(crate) enum Command {
     #[command(mut_args(help::hide_unless_common))]
     #[command(after_help = "These are the common flags. --help lists all.", after_long_help = "")]
     Serve(Box<serve::ServeCommand>),
+    /// Print a one-time link that signs the operator in to the web console of this host's server
+    Console(ConsoleOptions),
     /// Run a link relay, an ingress relay or an AT Protocol relay
     #[command(subcommand)]
     Relay(RelayCommand),
@@ -154,6 +156,13 @@ pub(crate) enum Command {
     /// The hidden `supervise`, with its arguments
     #[command(skip)]
     Supervise(Vec<String>),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ConsoleOptions {
+    /// The --root with which the server was installed
+    #[arg(long, value_name = "DIR", default_value = "/", help_heading = "Server")]
+    pub(crate) root: PathBuf,
 }
 
 #[derive(Subcommand, Debug)]

@@ -8,6 +8,7 @@ pub(crate) mod backup;
 pub(crate) mod bidder;
 pub(crate) mod check_host;
 pub(crate) mod cloud;
+pub(crate) mod console;
 pub(crate) mod dev;
 pub(crate) mod doctor;
 pub(crate) mod drain;

@@ -66,6 +66,7 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
             block_on_server(commands::atproto_relay::run(paths, output, *flags))
         }
         Command::Service(command) => commands::service::run(paths, output, command),
+        Command::Console(options) => block_on(commands::console::run(paths, output, options)),
         Command::Doctor(options) => block_on(commands::doctor::run(paths, output, options)),
         Command::Cloud(command) => block_on(commands::cloud::run(paths, output, command)),
         Command::Host(HostCommand::Check(options)) => block_on(commands::check_host::run(paths, output, options)),

@@ -17,8 +17,21 @@ const COMMAND_GROUPS: [(&str, &[&str]); 3] = [
     ("Sign in", &["login", "logout", "whoami", "member", "token", "ssh-key", "webhook"]),
     ("Other", &["version", "completion"]),
 ];
-const SERVER_COMMANDS: [&str; 12] =
-    ["admin", "bidder", "cloud", "dev", "doctor", "expose", "host", "market", "relay", "requester", "serve", "service"];
+const SERVER_COMMANDS: [&str; 13] = [
+    "admin",
+    "bidder",
+    "cloud",
+    "console",
+    "dev",
+    "doctor",
+    "expose",
+    "host",
+    "market",
+    "relay",
+    "requester",
+    "serve",
+    "service",
+];
 
 /// Deploy apps, and manage clusters and VMs on a socialweb-computer gateway
 #[derive(Parser)]

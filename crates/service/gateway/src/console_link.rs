@@ -3,6 +3,8 @@
 //! Its secret is in the URL's fragment, which a browser sends to no server. The console posts it after a click, so a
 //! preview of the link does not spend it.
 
+use crate::methods::{Call, datetime, omit_nulls};
+use crate::pending::LOGIN_TIMEOUT;
 use crate::service::Gateway;
 use crate::{Error, ErrorKind, Result, sign_in};
 use atproto::{Did, Secret, Url};
@@ -10,7 +12,25 @@ use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::header;
 use http::request::Parts;
-use serde_json::json;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::net::Ipv4Addr;
+
+/// `createConsoleLink`.
+pub(crate) async fn create(Call { caller, .. }: Call) -> Result<Value> {
+    // Otherwise a stolen session could renew itself indefinitely.
+    if !caller.uses_socket() {
+        return Err(ErrorKind::Forbidden.with("only `socialweb-computer console` on the server can create a link"));
+    }
+    let gateway = &caller.gateway;
+    let secret = atproto::random_token();
+    let expires_at = Timestamp::now() + LOGIN_TIMEOUT;
+    gateway.console_links.insert(&secret, Ipv4Addr::LOCALHOST.into(), ()).await?;
+    let mut url = gateway.site.url("/");
+    url.set_fragment(Some(&format!("sign-in={secret}")));
+    let apps_port = gateway.options.ingress_listener.as_ref().map(|listener| listener.address.port());
+    Ok(omit_nulls(json!({"url": url, "expiresAt": datetime(expires_at), "appsPort": apps_port})))
+}
 
 /// Exchanges a link's secret for a session. Returns the response of `POST /oauth/login`.
 pub(crate) async fn redeem(gateway: &Gateway, parts: &Parts, secret: &Secret, return_url: &Url) -> Result<Response> {

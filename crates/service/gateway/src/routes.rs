@@ -206,6 +206,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.gateway.updateTrust", Full, trust::update),
     xrpc!(GET, "computer.socialweb.gateway.describeGateway", Anonymous, crate::operator_info::describe_gateway),
     xrpc!(GET, "computer.socialweb.gateway.describeSignIn", Anonymous, crate::issuers::flow::describe),
+    xrpc!(POST, "computer.socialweb.gateway.createConsoleLink", Full, crate::console_link::create),
     xrpc!(POST, "computer.socialweb.gateway.startDeviceLogin", Anonymous, device_login::start),
     xrpc!(GET, "computer.socialweb.gateway.getDeviceLogin", Full, device_login::get),
     xrpc!(POST, "computer.socialweb.gateway.approveDeviceLogin", Full, device_login::approve),

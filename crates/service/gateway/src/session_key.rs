@@ -13,7 +13,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 
 const HEADER: &str = "socialweb-session-key";
-/// WebSockets and downloads cannot have a header.
+/// A browser cannot add a header to a WebSocket.
 const PARAMETER: &str = "sessionKey=";
 /// The key has 130 random bits, and the cookie the other 126.
 const KEY_CHARACTERS: usize = 22;

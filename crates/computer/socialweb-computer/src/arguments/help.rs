@@ -9,7 +9,7 @@ pub(super) const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
     ("Use", &["deploy", "app", "cluster", "secret", "registry", "workspace", "vm", "expose"]),
     ("Sign in", &["login", "logout", "whoami", "member", "token", "ssh-key", "webhook"]),
     ("Market", &["market", "bidder", "requester"]),
-    ("Operate", &["serve", "relay", "service", "doctor", "cloud", "host", "admin"]),
+    ("Operate", &["serve", "console", "relay", "service", "doctor", "cloud", "host", "admin"]),
     ("Other", &["dev", "version", "completion"]),
 ];
 

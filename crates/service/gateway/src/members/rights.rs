@@ -38,7 +38,7 @@ pub(crate) fn reach(path: &str) -> Reach {
         "getSession" | "deleteSession" | "deleteOtherSessions" => Reach::Personal,
         "revokeIdentity" | "revokeAllAccess" => Reach::Personal,
         "getDeviceLogin" | "approveDeviceLogin" | "listMemberships" => Reach::Personal,
-        "getInvitation" | "acceptInvitation" => Reach::Personal,
+        "getInvitation" | "acceptInvitation" | "createConsoleLink" => Reach::Personal,
         "createRegistryToken" | "listRegistryTokens" | "revokeRegistryToken" => Reach::Personal,
         "getTrust" | "updateTrust" | "resolveAccounts" | "listBidders" => Reach::Personal,
         "listAccounts" | "getAccount" | "updateAccount" | "getDoctorReport" | "getAccountRequests" => Reach::Personal,

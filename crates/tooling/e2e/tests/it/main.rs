@@ -72,6 +72,7 @@ mod network_rules;
 mod node_system;
 mod oidc_proxy;
 mod openbao;
+mod operator_console;
 mod own_market;
 mod pipelines;
 mod pod_features;

@@ -100,7 +100,7 @@ fn follow_with_local_server(page: &str) -> Result<()> {
     fs::remove_dir_all(&state_dir)?;
     let path = install_programs(env.directory(), &artifacts)?;
     create_nginx_archive(env.directory())?;
-    let page = before_deploy(page, IMPORT_NGINX)?.replace("127.0.0.1:8080", "127.0.0.1:0");
+    let page = before_deploy(page, IMPORT_NGINX)?;
     follow(&page, env.directory(), &[("SOCIALWEB_STATE", &state_dir), ("PATH", &path)])?;
 
     env.start()?;

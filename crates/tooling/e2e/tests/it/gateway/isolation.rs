@@ -136,6 +136,7 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     // The input has no link.
                     "getInvitation" | "acceptInvitation" => "400 InvalidRequest",
                     "execPod" => "426 UpgradeRequired",
+                    "createConsoleLink" => "403 Forbidden",
                     _ if route.is_for_operators() => "403 Forbidden",
                     // The backup has only the other account's clusters.
                     "restoreCluster" => "404 NotFound",

@@ -69,7 +69,7 @@ const ROWS: &[(Needs, Option<&str>, &str)] = &[
     (Needs::Personal, NO_TOKEN, "listMemberships listRegistryTokens revokeRegistryToken createRegistryToken"),
     (Needs::Personal, NO_TOKEN, "getTrust resolveAccounts updateTrust listBidders getDeviceLogin approveDeviceLogin"),
     (Needs::Personal, NO_TOKEN, "requestVm getVm listVms releaseVm renewVm getSshKey getStunServer connectTunnel"),
-    (Needs::Personal, NO_TOKEN, "startService getInvitation acceptInvitation"),
+    (Needs::Personal, NO_TOKEN, "startService getInvitation acceptInvitation createConsoleLink"),
     (
         Needs::Personal,
         NO_TOKEN,

@@ -4,9 +4,10 @@ use super::fleet::own_shards;
 use super::serving::GatewayBalancer;
 use crate::issuers::mock::{Issuer, Product};
 use crate::issuers::{IssuersFile, accept, authorize, did_of, location};
+use crate::operator_console::{redeem, sign_in_link};
 use anyhow::{Context, Result, ensure};
 use e2e::Mode;
-use e2e::gateway::{GatewayEnv, cookie, local_network, output, string};
+use e2e::gateway::{GatewayEnv, cookie, local_network, outcome, output, string};
 use e2e::stores::Etcd;
 use replicas::Shard;
 use serde_json::json;
@@ -51,6 +52,12 @@ mod long {
         gateway.call(member, "listClusters", &json!({"account": owner_did}))?;
         let log = std::fs::read_to_string(second.directory().join("serve.log"))?;
         ensure!(log.contains("accepted an invitation"), "the owner's replica did not add the member");
+
+        let link = sign_in_link(&gateway.env)?;
+        for (replica, expected) in [(1, "200"), (0, "404 LoginNotFound")] {
+            balancer.select(replica);
+            assert_eq!(outcome(&redeem(&gateway, &link)?), expected, "the operator's link at replica {replica}");
+        }
         gateway.env.teardown()?;
         second.teardown()
     }

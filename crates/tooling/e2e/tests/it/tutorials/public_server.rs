@@ -223,12 +223,19 @@ impl Reader {
     }
 }
 
-/// Runs a browser script that opens `link` and signs in as `handle`.
-fn approve_in_browser(reader: &Reader, script: &str, link: &str, handle: &str) -> Result<()> {
+/// Runs a browser script that opens `link` and signs in as `handle`, or else with the operator's link.
+fn approve_in_browser(
+    reader: &Reader,
+    script: &str,
+    link: &str,
+    handle: &str,
+    operator_link: Option<&str>,
+) -> Result<()> {
     let link: atproto::Url = link.parse()?;
     let input = json!({
         "origin": format!("https://{DOMAIN}"),
         "verificationUrl": link,
+        "link": operator_link,
         "pds": "reference",
         "handle": handle,
         "password": ReferenceNetwork::PASSWORD,
@@ -293,13 +300,21 @@ fn use_own_domain(reader: &mut Reader, internet: &Internet, server: &Host) -> Re
     Ok(visit)
 }
 
+/// Runs `console` on the server, and logs the user's computer in as the operator.
+fn sign_in_as_operator(reader: &mut Reader, installation: &ServiceHost, server: &Host) -> Result<()> {
+    let console = reader.next("console")?.with_flags(&root_flag(installation));
+    let printed = reader.run(&console, &server.launcher())?;
+    ensure!(!printed.contains("ssh"), "{printed}");
+    log_in(reader, Some(printed.lines().next().context("the command printed no link")?))
+}
+
 /// Runs `login`, and approves it in Chromium.
-fn sign_in(reader: &mut Reader) -> Result<()> {
+fn log_in(reader: &mut Reader, operator_link: Option<&str>) -> Result<()> {
     let step = reader.next("login")?;
     let login = reader.start(&step, &[])?;
     let origin = format!("https://{DOMAIN}");
     let path = login.wait_for_rest_of_line(&origin, WAIT_TIMEOUT)?;
-    approve_in_browser(reader, "console/approve-login.ts", &format!("{origin}{path}"), USER)?;
+    approve_in_browser(reader, "console/approve-login.ts", &format!("{origin}{path}"), USER, operator_link)?;
     check_output(&step.0, &finish(login)?)
 }
 
@@ -323,7 +338,7 @@ fn add_bidder(
     install.write_stdin(&format!("{token}\n"))?;
     let link_start = "https://did-key-";
     let link_end = install.wait_for_rest_of_line(link_start, STEP_TIMEOUT)?;
-    approve_in_browser(reader, "console/approve-bidder.ts", &format!("{link_start}{link_end}"), BIDDER)?;
+    approve_in_browser(reader, "console/approve-bidder.ts", &format!("{link_start}{link_end}"), BIDDER, None)?;
     install.write_stdin(&format!("none\n{USER}\n\n"))?;
     check_output(&step.0, &finish(install)?)
 }
@@ -341,10 +356,12 @@ mod long {
             let installation = ServiceHost::staged(artifacts.clone())?;
             let root_flag = root_flag(&installation);
             let mut reader = Reader::new(home.path(), installation.program(), &artifacts.kubectl, RESTORE_SECTION)?;
-            let (steps, _) = install_gateway(&mut reader, &internet, &installation, &server, "--atproto-relay")?;
+            let flags = format!("--atproto-relay --allow-account={USER}");
+            let (steps, _) = install_gateway(&mut reader, &internet, &installation, &server, &flags)?;
 
-            sign_in(&mut reader)?;
+            sign_in_as_operator(&mut reader, &installation, &server)?;
             reader.run_next("cluster create")?;
+            log_in(&mut reader, None)?;
             let admit = reader
                 .next("admin bidder admit")?
                 .replace(GATEWAY_STATE, &installation.state("gateway").to_string_lossy());
@@ -388,7 +405,7 @@ mod long {
             let lost = ServiceHost::staged(artifacts.clone())?;
             let mut reader = Reader::new(home.path(), lost.program(), &artifacts.kubectl, RENTING_SECTION)?;
             let (steps, secret) = install_gateway(&mut reader, &internet, &lost, &lost_server, "")?;
-            sign_in(&mut reader)?;
+            sign_in_as_operator(&mut reader, &lost, &lost_server)?;
             reader.run_next("cluster create")?;
             reader.run_next("kubectl create deployment")?;
             reader.run_next("curl")?;

@@ -182,3 +182,22 @@ fn the_projects_sleeping_clusters_and_contracts_of_each_release_open() -> Result
     }
     Ok(())
 }
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_console_shows_the_clusters_and_apps_of_each_release() -> Result<()> {
+        for archive in archives(FIXTURES)? {
+            let mut env = TestEnv::without_server(Artifacts::from_environment()?, &[])?;
+            unpack_into(&archive, env.directory())?;
+            env.set_mode(Mode::InProcess)?;
+            env.start()?;
+            let gateway = GatewayEnv::connect(env)?;
+            let input = json!({"signInLink": crate::operator_console::sign_in_link(&gateway.env)?});
+            crate::console::run_on("upgraded-state", &gateway, input).with_context(|| archive.display().to_string())?;
+            gateway.env.discard()?;
+        }
+        Ok(())
+    }
+}
