@@ -16,7 +16,7 @@ use crate::records::publish_and_withdraw;
 use crate::sharing::{share_with_member, share_with_token};
 use crate::steps::{STEP_WEIGHTS, Step};
 use anyhow::{Context, Result, bail, ensure};
-use e2e::gateway::{outcome, output, string};
+use e2e::gateway::{outcome, output};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -437,12 +437,9 @@ impl<'a> Account<'a> {
     /// An account may start only a few restores in an hour. After those, it asks the operator.
     fn restore(&self, replica: &Host, step: Step, source: &str, name: &str) -> Result<()> {
         let mut input = json!({"source": source, "name": name, "access": "public"});
-        let mut query = format!("source={source}&name={name}&access=public");
         // The default is the last moment. A backup that has just been taken may be newer, and has the same keys.
         if step == Step::BackUp {
-            let id = replica.back_up()?;
-            query = format!("{query}&backup={id}");
-            input["backup"] = json!(id);
+            input["backup"] = json!(replica.back_up()?);
         }
         let response = self.session.try_call("restoreCluster", &input)?;
         // A server that is busy with other restores responds with the same status.
@@ -450,10 +447,7 @@ impl<'a> Account<'a> {
             return output(&response).map(drop);
         }
         self.journal.record(self.name, format!("asks the operator to restore {source}"));
-        let cluster = self.session.call("getCluster", &json!({"name": source}))?;
-        let logical_cluster = string(&cluster["cluster"]["status"]["logicalCluster"])?;
-        let (_, workspace) = logical_cluster.rsplit_once('-').context("the logical cluster names no account")?;
-        replica.transfer(&format!("/transfers/restore?workspace={workspace}&{query}")).map(drop)
+        replica.restore_for(self.session, input).map(drop)
     }
 
     fn delete(&mut self, index: usize) -> Result<()> {

@@ -5,7 +5,7 @@
 
 use crate::balancer::Balancer;
 use crate::disk::Disk;
-use crate::gateway::with_timeout;
+use crate::gateway::{Session, with_timeout};
 use crate::images::Images;
 use crate::journal::RECOVERY_TIMEOUT;
 use crate::moments::Ledger;
@@ -13,9 +13,10 @@ use crate::process::Process;
 use crate::{Options, StoreKind, atproto_network, namespace};
 use anyhow::{Context, Result, ensure};
 use api::cluster_link::ClusterLink;
+use atproto::{HttpClient, HttpOptions};
 use controller_runtime::{Client, ClientOptions};
 use e2e::cloud::TestCloud;
-use e2e::gateway::{PASSWORD, block_on, string};
+use e2e::gateway::{PASSWORD, block_on, output, string, xrpc_request};
 use e2e::stores::Postgres;
 use e2e::{Artifacts, SimulatedGuests};
 use links::Ticket;
@@ -84,16 +85,20 @@ impl Host {
         server_base::kubeconfig::client(&self.disk.path.join(files::ADMIN_KUBECONFIG))
     }
 
-    /// Sends the operator's request to back up or to restore. It may take as long as a whole step.
-    pub(crate) fn transfer(&self, path: &str) -> Result<Value> {
+    /// Takes a backup, and returns its ID. It may take as long as a whole step.
+    pub(crate) fn back_up(&self) -> Result<String> {
         let limits = ClientOptions { request_timeout: RECOVERY_TIMEOUT, ..ClientOptions::default() };
         let operator = self.operator()?.with_limits(limits);
-        Ok(block_on(operator.post_json::<Value>(path, &json!({})))?)
+        string(&block_on(operator.post_json::<Value>("/transfers/backups", &json!({})))?["backup"]["id"])
     }
 
-    /// Takes a backup, and returns its ID.
-    pub(crate) fn back_up(&self) -> Result<String> {
-        string(&self.transfer("/transfers/backups")?["backup"]["id"])
+    /// Calls `restoreCluster` as the operator, for the account of `owner`. It may take as long as a whole step.
+    pub(crate) fn restore_for(&self, owner: &Session, mut input: Value) -> Result<Value> {
+        input["subject"] = owner.call("getSession", &json!({}))?["did"].take();
+        let (_, request) = xrpc_request(&"http://localhost".parse()?, "restoreCluster", &input)?;
+        let unix_socket = Some(self.disk.path.join(files::GATEWAY_SOCKET));
+        let http = HttpClient::new(HttpOptions { unix_socket, timeout: RECOVERY_TIMEOUT, ..HttpOptions::loopback() });
+        output(&block_on(http.send(request))?)
     }
 }
 

@@ -4,8 +4,7 @@ use super::{Application, CONFIG_MAPS, MISSING_VALUE, value_of};
 use crate::deployment::Host;
 use crate::gateway::{REQUEST_TIMEOUT, with_timeout};
 use crate::journal::Violation;
-use anyhow::{Context, Result, ensure};
-use api::account::account_of;
+use anyhow::{Result, ensure};
 use atproto::http::Request;
 use serde_json::{Value, json};
 
@@ -13,7 +12,6 @@ impl Application<'_> {
     /// The operator restores, because an account may start only a few restores in an hour.
     pub(crate) fn restore_in_place(&self, replica: &Host) -> Result<()> {
         let cluster = &self.cluster;
-        let workspace = account_of(&self.logical_cluster).context("the logical cluster names no account")?;
         let mut attempts = 0;
         let key = self.journal.retry(format_args!("restore {cluster} in place"), || {
             // The write of an earlier attempt may arrive after the restore, and its backup may have expired.
@@ -25,8 +23,8 @@ impl Application<'_> {
             self.write_file(&key, value_of(&key))?;
             let object = json!({"metadata": {"name": key}});
             with_timeout(REQUEST_TIMEOUT, self.client.post_json::<Value>(CONFIG_MAPS, &object))?;
-            let query = format!("workspace={workspace}&source={cluster}&backup={backup}&inPlace=true");
-            let restored = replica.transfer(&format!("/transfers/restore?{query}"))?;
+            let input = json!({"source": cluster, "backup": backup, "inPlace": true});
+            let restored = replica.restore_for(self.session, input)?;
             ensure!(restored["undoBackup"].is_string(), Violation(format!("it cannot be undone: {restored}")));
             Ok(key)
         })?;
