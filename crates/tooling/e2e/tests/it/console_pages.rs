@@ -64,9 +64,10 @@ mod long {
     use crate::console::run_on;
     use crate::copies::continuous::wait_for_backup;
     use crate::copies::restores::{BackupDirectory, back_up};
+    use crate::operator_console::sign_in_link;
     use anyhow::Context;
     use e2e::gateway::{GatewayEnv, User, local_network};
-    use e2e::{WAIT_TIMEOUT, until};
+    use e2e::{TestEnv, WAIT_TIMEOUT, until};
 
     #[test]
     fn a_url_names_its_account_and_a_removed_member_is_told() -> Result<()> {
@@ -129,6 +130,13 @@ mod long {
         gateway.call(&owner, "updateClusterAccess", &json!({"cluster": "shop", "access": "public"}))?;
         run_on("failures", gateway, json!({"handle": OWNER, "backup": backup}))?;
         fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn the_pages_work_for_the_operator_account() -> Result<()> {
+        let gateway = GatewayEnv::connect(TestEnv::simulated(&[])?)?;
+        run_on("operator-pages", &gateway, json!({"signInLink": sign_in_link(&gateway.env)?}))?;
+        gateway.env.teardown()
     }
 
     /// Restores `source` at the first time that `listBackups` offers for it.
