@@ -47,6 +47,31 @@ fn a_request_wakes_a_cluster_that_is_asleep_and_hibernated() -> Result<()> {
     env.teardown()
 }
 
+#[test]
+fn the_list_of_apps_covers_hibernated_clusters_and_loads_none() -> Result<()> {
+    let env = TestEnv::simulated(&FLAGS)?;
+    let names = ["blog", "shop"];
+    for name in names {
+        // No node fits the Pod.
+        env.run(&["deploy", IMAGE, "--from=registry", "--name", name, "--port=80", "--cpu=99", "--no-wait"])?;
+        env.run(&["cluster", "sleep", name])?;
+    }
+    env.run(&["cluster", "create", "empty"])?;
+    let read_version = |name: &str| -> Result<Value> {
+        wait_until_hibernated(&env, name)?;
+        Ok(env.root_kubectl().get(&format!("cluster/{name}"))?["metadata"]["resourceVersion"].take())
+    };
+    let versions = [read_version("blog")?, read_version("shop")?];
+    let list: Value = serde_json::from_str(&env.run(&["app", "list", "-o=json"])?)?;
+    assert_eq!(list["warnings"], json!([]));
+    for (index, name) in names.into_iter().enumerate() {
+        let app = &list["apps"][index];
+        ensure!(app["cluster"] == name && app["asleep"] == true && app["url"].is_string(), "{list}");
+        assert_eq!(read_version(name)?, versions[index]);
+    }
+    env.teardown()
+}
+
 fn is_hibernated(cluster: &Value) -> bool {
     let mut conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
     conditions.any(|condition| condition["type"] == "Hibernated")
