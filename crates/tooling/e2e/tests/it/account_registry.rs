@@ -10,6 +10,7 @@ use atproto::http::{Request, Response};
 use clients::{Clients, create_archive};
 use e2e::gateway::{Credential, GatewayEnv, send, string};
 use e2e::{Artifacts, Mode, TestEnv, WAIT_TIMEOUT, until};
+use gateway::OWN_REGISTRY_HOST;
 use http::Method;
 use serde_json::{Value, json};
 use std::fs;
@@ -132,8 +133,9 @@ fn clients_push_and_pull_images_that_only_their_account_sees() -> Result<()> {
     clients.podman(&format!("pull --tls-verify=false {host}/web:1")).ok()?;
     clients.podman(&format!("push --tls-verify=false {host}/web:1 {host}/shop/podman:2")).ok()?;
     let pushed = cli.output(&format!("registry push {} cli", gateway.env.directory().join("web.docker").display()))?;
-    ensure!(pushed.starts_with(&format!("{host}/cli@sha256:")), "{pushed}");
-    clients.skopeo(&format!("copy docker://{} oci-archive:copy.oci", pushed.trim())).ok()?;
+    ensure!(pushed.starts_with(&format!("{OWN_REGISTRY_HOST}/cli@sha256:")), "{pushed}");
+    let on_gateway = pushed.trim().replace(OWN_REGISTRY_HOST, host);
+    clients.skopeo(&format!("copy docker://{on_gateway} oci-archive:copy.oci")).ok()?;
     cli.output(&format!("registry push {} {host}/cli:oci", gateway.env.directory().join("copy.oci").display()))?;
     let listed = cli.output("registry list")?;
     for repository in ["web", "shop/podman", "cli"] {

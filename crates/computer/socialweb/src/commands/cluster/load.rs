@@ -16,6 +16,7 @@ use data_encoding::HEXLOWER;
 use gateway_protocol::tokens::{LOADED_IMAGE_PREFIX, loaded_image_tag};
 use oci::archive::Archive;
 use oci::{Architecture, DEFAULT_REGISTRY, ImageOptions, Reference};
+use registry_protocol::LOADED_IMAGE_ANNOTATION;
 use serde_json::{Value, json};
 use std::fs::File;
 use std::path::Path;
@@ -106,10 +107,18 @@ impl LocalImage {
         let uploaded = uploaded.with_context(|| format!("cannot upload {name}"))?;
         let names: Vec<String> = aliases.iter().chain([&name]).flat_map(spellings).collect();
         let policy = format!("socialweb-image-{id}");
-        put(client, "MutatingAdmissionPolicy", "mutatingadmissionpolicies", &policy, policy_spec(&names, &uploaded))
+        let metadata = json!({"name": policy, "annotations": {LOADED_IMAGE_ANNOTATION: uploaded}});
+        put(client, "MutatingAdmissionPolicy", "mutatingadmissionpolicies", metadata, policy_spec(&names, &uploaded))
             .await?;
         let binding = json!({"policyName": policy});
-        put(client, "MutatingAdmissionPolicyBinding", "mutatingadmissionpolicybindings", &policy, binding).await
+        put(
+            client,
+            "MutatingAdmissionPolicyBinding",
+            "mutatingadmissionpolicybindings",
+            json!({"name": policy}),
+            binding,
+        )
+        .await
     }
 }
 
@@ -159,7 +168,8 @@ fn policy_spec(names: &[String], uploaded: &str) -> Value {
 }
 
 /// Creates an object, or replaces its `spec`.
-async fn put(client: &Client, kind: &'static str, plural: &'static str, name: &str, spec: Value) -> Result<()> {
+async fn put(client: &Client, kind: &'static str, plural: &'static str, metadata: Value, spec: Value) -> Result<()> {
+    let name = metadata["name"].as_str().unwrap_or_default();
     let objects = client.dynamic(ApiKind {
         group: POLICY_GROUP.into(),
         version: "v1".into(),
@@ -167,8 +177,7 @@ async fn put(client: &Client, kind: &'static str, plural: &'static str, name: &s
         plural: plural.into(),
         namespaced: false,
     });
-    let object =
-        json!({"apiVersion": format!("{POLICY_GROUP}/v1"), "kind": kind, "metadata": {"name": name}, "spec": spec});
+    let object = json!({"apiVersion": format!("{POLICY_GROUP}/v1"), "kind": kind, "metadata": metadata, "spec": spec});
     let created = objects.create("", &object).await;
     let written = match created {
         Err(error) if error.is_already_exists() => objects.patch("", name, &Patch::Merge(object)).await,

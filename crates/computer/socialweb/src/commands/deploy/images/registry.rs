@@ -36,6 +36,8 @@ pub(super) async fn read(name: &str, architecture: Architecture) -> Result<Image
     let reference = Reference::parse(name, DEFAULT_REGISTRY)?;
     // Podman and `image import` give this prefix to images without a registry.
     ensure!(reference.registry != "localhost", "neither Docker nor Podman has it for linux/{architecture}");
+    let is_internal = reference.registry.eq_ignore_ascii_case(gateway_protocol::OWN_REGISTRY_HOST);
+    ensure!(!is_internal, "your registry does not have it for linux/{architecture}");
     let mut options = ImageOptions { retries: RETRIES, max_retry_delay: MAX_RETRY_DELAY, ..ImageOptions::default() };
     if matches!(reference.registry.split(':').next(), Some("localhost" | "127.0.0.1")) {
         options.insecure_registries.push(reference.registry.clone());
