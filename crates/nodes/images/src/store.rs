@@ -19,9 +19,9 @@ use serde::Serialize;
 
 use crate::CacheLimits;
 use cache::Cache;
+use imported::Imported;
 pub(crate) use imported::Owner;
-pub use imported::temporary::{Pins, Recovery, Unpinned};
-use imported::{Imported, Lifetime};
+pub use imported::temporary::{Recovery, Unpinned};
 
 /// The store is in the subdirectory `v<FORMAT>`.
 const FORMAT_VERSION: u32 = 1;
@@ -136,7 +136,7 @@ impl Store {
     /// the names of an archive's only image. An archive that is unchanged since its last import is not read.
     pub fn import(&self, archive: &Path, name: Option<&str>) -> Result<Vec<Listed>, Error> {
         let name = name.map(|name| Reference::parse(name, DEFAULT_REGISTRY)).transpose()?;
-        Ok(self.list_imported(self.imported.import(archive, name.as_ref(), Lifetime::Permanent)?.0))
+        Ok(self.list_imported(self.imported.import(archive, name.as_ref())?))
     }
 
     /// Lists all images by name.

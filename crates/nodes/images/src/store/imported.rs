@@ -1,5 +1,5 @@
 //! Images that were imported from archives. They are never evicted. Every cluster may use the permanent ones, and only
-//! the operator's clusters the temporary ones, which `deploy` has built from the operator's source.
+//! the operator's clusters the temporary ones, which the local `deploy` of earlier releases has imported.
 //!
 //! The directory holds `index.json` and one `<key>.erofs` per root file system. Writers lock the directory.
 //!
@@ -37,17 +37,9 @@ struct Index {
     images: Images,
     /// The names and IDs in each imported archive, by the archive's [`fingerprint`].
     archives: BTreeMap<String, BTreeMap<String, Digest>>,
-    /// The keys of the images with [`Lifetime::Temporary`].
+    /// The keys of the images that go when nothing needs them, and that no other account can use.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     temporary: BTreeSet<String>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lifetime {
-    /// The image stays until the operator removes it.
-    Permanent,
-    /// The image goes when nothing needs it, and no account can use it.
-    Temporary,
 }
 
 /// The owner of the cluster that asks for an image.
@@ -90,41 +82,26 @@ impl Imported {
         Ok(self.read_index()?.images)
     }
 
-    /// Imports all images of an archive or none. Also returns the pins of temporary images.
-    pub(super) fn import(
-        &self,
-        path: &Path,
-        name: Option<&Reference>,
-        lifetime: Lifetime,
-    ) -> Result<(Images, Vec<files::LockedFile>), Error> {
+    /// Imports all images of an archive or none. They are permanent, also under the name of a temporary one.
+    pub(super) fn import(&self, path: &Path, name: Option<&Reference>) -> Result<Images, Error> {
         let file = File::open(path).context(READ_CONTEXT)?;
         let fingerprint = fingerprint(&file).filter(|_| name.is_none());
         if let Some(fingerprint) = &fingerprint
             && let Some(images) = self.find_previous_import(fingerprint)?
         {
-            return Ok((images, Vec::new()));
+            return Ok(images);
         }
         let _lock = self.lock()?;
         let result = self.convert_archive(file, name).and_then(|images| {
             let mut index = self.read_index()?;
-            let mut pins = Vec::new();
-            for (key, image) in &images {
-                if lifetime == Lifetime::Permanent {
-                    index.temporary.remove(key);
-                    continue;
-                }
-                pins.extend(files::pin_existing(&self.rootfs_path(&image.rootfs)).context(WRITE_CONTEXT)?);
-                if !index.images.contains_key(key) {
-                    index.temporary.insert(key.clone());
-                }
-            }
+            index.temporary.retain(|key| !images.contains_key(key));
             index.images.extend(images.clone());
             if index.archives.len() >= MAX_ARCHIVES {
                 index.archives.clear();
             }
             let ids = images.iter().map(|(name, image)| (name.clone(), image.id.clone())).collect();
             index.archives.extend(fingerprint.map(|fingerprint| (fingerprint, ids)));
-            self.write_index(index).map(|()| (images, pins))
+            self.write_index(index).map(|()| images)
         });
         self.remove_unreferenced()?;
         result

@@ -3,45 +3,52 @@
 use std::fs;
 use std::time::SystemTime;
 
-use images::{Pins, SharedPulls};
+use images::SharedPulls;
+use oci::protocol::Request;
+use serde_json::{Value, json};
 
 use crate::fixtures::{docker_archive, layer};
 use crate::host::TestHost;
 
-fn import_temporary(host: &TestHost, name: &str, file: &str) -> Pins {
-    let archive = host.path("temporary.tar");
-    fs::write(&archive, docker_archive(&[], &[&layer(file, 1)])).unwrap();
-    host.store.import_temporary(&archive, name).unwrap().1
+/// Stores an image as the local `deploy` of earlier releases did.
+fn import_temporary(host: &TestHost, name: &str, file: &str) {
+    host.import(&docker_archive(&[name], &[&layer(file, 1)])).unwrap();
+    let path = host.files("imported", "index").remove(0);
+    let mut index: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    let mut temporary = index["temporary"].as_array().cloned().unwrap_or_default();
+    temporary
+        .extend(index["images"].as_object().unwrap().keys().filter(|key| key.starts_with(name)).map(|key| json!(key)));
+    index["temporary"] = temporary.into();
+    fs::write(path, index.to_string()).unwrap();
 }
 
 fn remove_all_unpinned(host: &TestHost) -> Vec<String> {
     host.store.remove_unpinned(&host.store.unpinned_temporary().unwrap()).unwrap()
 }
 
-#[test]
-fn a_temporary_image_goes_unless_it_is_pinned_or_the_operator_has_imported_it() {
+#[tokio::test]
+async fn a_temporary_image_goes_unless_it_is_attached_or_the_operator_has_imported_it() {
     let host = TestHost::new(&[]);
-    host.import(&docker_archive(&["localhost/before:1"], &[&layer("before", 1)])).unwrap();
-    for name in ["before", "after", "unused"] {
+    for name in ["attached", "imported", "unused"] {
         import_temporary(&host, &format!("localhost/{name}:1"), name);
     }
-    host.import(&docker_archive(&["localhost/after:1"], &[&layer("after", 1)])).unwrap();
-    let pins = import_temporary(&host, "localhost/pinned:1", "pinned");
+    host.import(&docker_archive(&["localhost/imported:1"], &[&layer("imported", 1)])).unwrap();
+    let attached = host.attach("web", "localhost/attached:1").await.unwrap();
     assert_eq!(remove_all_unpinned(&host), ["localhost/unused:1"]);
-    drop(pins);
-    assert_eq!(remove_all_unpinned(&host), ["localhost/pinned:1"]);
-    assert_eq!(host.image_names(), ["localhost/after:1", "localhost/before:1"]);
-    assert_eq!(host.files("imported", ".erofs").len(), 2);
+    host.call::<()>("web", &Request::Detach(attached.rootfs)).await.unwrap();
+    assert_eq!(remove_all_unpinned(&host), ["localhost/attached:1"]);
+    assert_eq!(host.image_names(), ["localhost/imported:1"]);
+    assert_eq!(host.files("imported", ".erofs").len(), 1);
 }
 
 #[test]
-fn an_image_that_is_deployed_again_during_the_search_stays() {
+fn an_image_that_a_restore_needs_during_the_search_stays() {
     let host = TestHost::new(&[]);
     import_temporary(&host, "localhost/app:1", "a");
     fs::File::open(&host.files("imported", ".erofs")[0]).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     let candidates = host.store.unpinned_temporary().unwrap();
     assert_eq!(candidates.len(), 1);
-    import_temporary(&host, "localhost/app:1", "a");
+    assert_eq!(host.store.not_imported(&["localhost/app:1".to_owned()]).unwrap(), [""; 0]);
     assert_eq!(host.store.remove_unpinned(&candidates).unwrap(), [""; 0]);
 }
 

@@ -6,22 +6,16 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::time::SystemTime;
 
 use durable_files::{StagedFile, ignore_not_found};
 use oci::protocol::Image;
-use oci::{DEFAULT_REGISTRY, Error, IoContext, Reference};
+use oci::{Error, IoContext};
 use stored_files::Kind;
 
-use super::{Imported, Index, Lifetime, WRITE_CONTEXT};
+use super::{Imported, Index, WRITE_CONTEXT};
 use crate::store::files::{self, LockedFile};
 use crate::store::{FORMAT_VERSION, Listed, Store, has_id_or_digest, lookup_keys, parse_platform_key};
-
-/// Protects temporary images from removal until it is dropped.
-pub struct Pins {
-    _files: Vec<LockedFile>,
-}
 
 /// A temporary image that nothing had pinned when it was listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,14 +27,6 @@ pub struct Unpinned {
 }
 
 impl Store {
-    /// Like [`Self::import`], for an image that [`Self::remove_unpinned`] may remove. A name that the operator has
-    /// imported stays permanent.
-    pub fn import_temporary(&self, archive: &Path, name: &str) -> Result<(Vec<Listed>, Pins), Error> {
-        let name = Reference::parse(name, DEFAULT_REGISTRY)?;
-        let (images, files) = self.imported.import(archive, Some(&name), Lifetime::Temporary)?;
-        Ok((self.list_imported(images), Pins { _files: files }))
-    }
-
     /// Lists the temporary images that are not pinned.
     pub fn unpinned_temporary(&self) -> Result<Vec<Unpinned>, Error> {
         self.unpinned_in(&self.imported.read_index()?)
