@@ -39,7 +39,7 @@ pub enum ClientCommand {
     Cluster(Box<ClusterOptions>),
     /// Manage the versioned secrets in a cluster's vault
     Secret(Box<secret::SecretOptions>),
-    /// Manage the images and tokens of your container registry on a gateway
+    /// Manage the images and tokens of your container registry
     Registry(registry::RegistryOptions),
     /// Get a kubeconfig for a workspace
     #[command(subcommand)]

@@ -37,7 +37,7 @@ pub async fn run(paths: &Paths, output: Format, command: ClientCommand) -> Resul
         ClientCommand::App(options) => app::run(paths, output, *options).await,
         ClientCommand::Cluster(options) => cluster::run(paths, output, *options).await,
         ClientCommand::Secret(options) => secret::run(paths, output, *options).await,
-        ClientCommand::Registry(options) => registry::run(output, options).await,
+        ClientCommand::Registry(options) => registry::run(paths, output, options).await,
         ClientCommand::Workspace(command) => cluster::workspace::run(paths, output, command).await,
         ClientCommand::Login(options) => login::login(paths, output, options).await,
         ClientCommand::Logout(options) => login::logout(output, options).await,

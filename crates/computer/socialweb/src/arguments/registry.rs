@@ -1,6 +1,6 @@
-//! The arguments of the `registry` commands, which manage the account's container registry on a gateway.
+//! The arguments of the `registry` commands, which manage the account's container registry.
 
-use super::remote::RemoteFlags;
+use super::remote::TargetFlags;
 use super::{existing_file, units};
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 #[derive(Args, Debug)]
 pub struct RegistryOptions {
     #[command(flatten)]
-    pub(crate) remote: RemoteFlags,
+    pub(crate) target: TargetFlags,
     #[command(subcommand)]
     pub(crate) command: RegistryCommand,
 }
@@ -53,6 +53,17 @@ pub(crate) enum RegistryCommand {
         /// The request
         operation: HelperOperation,
     },
+}
+
+impl RegistryCommand {
+    pub(crate) fn changes_account(&self) -> bool {
+        match self {
+            Self::Push { .. } | Self::Remove { .. } => true,
+            Self::Retention(options) => options.off || (options.keep.is_some() && !options.dry_run),
+            Self::Token(command) => !matches!(command, TokenCommand::List),
+            Self::InstallHelper { .. } | Self::List | Self::CredentialHelper { .. } => false,
+        }
+    }
 }
 
 #[derive(Args, Debug)]

@@ -1,4 +1,4 @@
-//! The `registry` commands, which manage the images in the logged-in account's container registry on a gateway.
+//! The `registry` commands, which manage the images in the account's container registry.
 
 mod helper;
 mod install;
@@ -8,17 +8,21 @@ mod tokens;
 
 pub(crate) use push::{DefaultTag, push_archive, select_images};
 
+use super::target::{self, Change};
 use crate::arguments::registry::{RegistryCommand, RegistryOptions};
 use crate::output::{Format, Progress, table};
+use crate::paths::Paths;
 use crate::program::PROGRAM;
 use crate::remote::{GatewayUrl, Login, Session, gateway_nsid, printable, xrpc_error};
 use anyhow::{Context, Result, bail};
 use atproto::xrpc::Call;
+use gateway_protocol::OWN_REGISTRY_HOST;
+use gateway_protocol::files::GATEWAY_URL;
 use gateway_protocol::wire_messages::is_image_in_use;
 use registry_protocol::{Image, ImageKind, Retention};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::fs::File;
+use std::fs::{self, File};
 use std::process::ExitCode;
 
 /// Enough for the largest list that a registry's limits permit.
@@ -34,28 +38,39 @@ struct ImageList {
 }
 
 /// Runs `registry`.
-pub(crate) async fn run(output: Format, RegistryOptions { remote, command }: RegistryOptions) -> Result<ExitCode> {
-    let store = remote.config.login_store()?;
-    let login = || store.select(remote.selected_gateway()?.as_ref());
+pub(crate) async fn run(paths: &Paths, output: Format, options: RegistryOptions) -> Result<ExitCode> {
+    let RegistryOptions { target: flags, command } = options;
+    let change = if command.changes_account() { Change::Account } else { Change::None };
+    let connect = || target::connect(paths, &flags, change);
     match command {
-        RegistryCommand::InstallHelper { directory } => install::run(output, &store, &login()?, directory)?,
+        RegistryCommand::InstallHelper { directory } => {
+            let store = flags.remote.config.login_store()?;
+            let selected = flags.remote.selected_gateway()?;
+            let has_login = selected.is_some() || !store.list()?.is_empty();
+            if flags.local || (!has_login && target::has_local_server(paths)) {
+                bail!("the helper needs a login; for the local server, run `{PROGRAM} registry token create NAME`");
+            }
+            install::run(output, &store, &store.select(selected.as_ref())?, directory)?;
+        }
         RegistryCommand::Push { file, name } => {
             let archive = File::open(&file).with_context(|| format!("cannot read {}", file.display()))?;
-            let image = push_archive(&login()?, archive, &name, DefaultTag::Latest, None, &mut Progress::new()).await;
+            let session = connect().await?;
+            let image =
+                push_archive(&session.login, archive, &name, DefaultTag::Latest, None, &mut Progress::new()).await;
             let image = image.with_context(|| format!("cannot push {}", file.display()))?;
             output.print(&json!({"image": image}), || image.clone())?;
         }
         RegistryCommand::List => {
-            let list = list_images(&Session::new(login()?)?).await?;
-            output.print(&list, || printable(&render_images(&list)))?;
+            let session = connect().await?;
+            let list = list_images(&session).await?;
+            output.print(&list, || printable(&render_images(&list, &session.login)))?;
         }
         RegistryCommand::Remove { name, untagged, force } => {
-            let login = login()?;
-            let input = json!({"name": without_host(&name, &login.gateway), "untagged": untagged});
+            let session = connect().await?;
+            let input = json!({"name": without_host(&name, &session.login), "untagged": untagged});
             let mut request = input.clone();
             request["unlessInUse"] = (!force).into();
             let call = Call::procedure(&gateway_nsid("deleteImage")).json(&request);
-            let session = Session::new(login)?;
             match session.call::<Value>(&call).await {
                 Err(error) if xrpc_error(&error).is_some_and(is_image_in_use) => {
                     bail!("{error}; deploy another image first, or pass --force")
@@ -65,29 +80,36 @@ pub(crate) async fn run(output: Format, RegistryOptions { remote, command }: Reg
             let removed = if untagged { format!("the untagged images of {name}") } else { name };
             output.print(&input, || format!("removed {removed}"))?;
         }
-        RegistryCommand::Retention(options) => retention::run(output, &Session::new(login()?)?, &options).await?,
-        RegistryCommand::Token(command) => tokens::run(output, &Session::new(login()?)?, command).await?,
-        RegistryCommand::CredentialHelper { operation } => return helper::run(&store, operation).await,
+        RegistryCommand::Retention(options) => retention::run(output, &connect().await?, &options).await?,
+        RegistryCommand::Token(command) => tokens::run(output, &connect().await?, command).await?,
+        RegistryCommand::CredentialHelper { operation } => {
+            return helper::run(&flags.remote.config.login_store()?, operation).await;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the `HOST[:PORT]` with which the names of the images on a gateway start.
+/// Returns the `HOST[:PORT]` at which Docker reaches a gateway's registry.
 fn host(gateway: &GatewayUrl) -> String {
     gateway_protocol::registry_hosts(gateway.as_url()).swap_remove(0)
 }
 
-/// Returns the host in the name of an uploaded image. The URL of the local server can change, so its images omit it.
+/// Returns the host with which workloads name an uploaded image.
 pub(crate) fn upload_host(login: &Login) -> String {
-    if login.is_local() { gateway_protocol::OWN_REGISTRY_HOST.to_owned() } else { host(&login.gateway) }
+    gateway_protocol::stable_image_host(login.gateway.as_url())
 }
 
-/// Removes the gateway's host from the start of an image name, if it is there.
-fn without_host<'a>(name: &'a str, gateway: &GatewayUrl) -> &'a str {
-    match name.split_once('/') {
-        Some((first, rest)) if is_host_of(gateway, first) => rest,
-        _ => name,
-    }
+/// Removes the host of the account's registry from the start of an image name, if it is there.
+fn without_host<'a>(name: &'a str, login: &Login) -> &'a str {
+    let Some((first, rest)) = name.split_once('/') else { return name };
+    let is_own = first == OWN_REGISTRY_HOST || public_url(login).is_some_and(|gateway| is_host_of(&gateway, first));
+    if is_own { rest } else { name }
+}
+
+/// The URL in the login of the local server is only that of its socket.
+fn public_url(login: &Login) -> Option<GatewayUrl> {
+    let Some(socket) = &login.socket else { return Some(login.gateway.clone()) };
+    fs::read_to_string(socket.state_dir.join(GATEWAY_URL)).ok()?.trim().parse().ok()
 }
 
 fn is_host_of(gateway: &GatewayUrl, host: &str) -> bool {
@@ -98,10 +120,12 @@ async fn list_images(session: &Session) -> Result<ImageList> {
     session.call(&Call::query(&gateway_nsid("listImages")).max_response_bytes(MAX_LIST_BYTES)).await
 }
 
-fn render_images(ImageList { registry, images, .. }: &ImageList) -> String {
+fn render_images(ImageList { registry, images, .. }: &ImageList, login: &Login) -> String {
     if images.is_empty() {
-        return format!("no images; run `{PROGRAM} registry install-helper`, and push to {registry}/NAME");
+        let setup = if login.is_local() { "token create NAME" } else { "install-helper" };
+        return format!("no images; run `{PROGRAM} registry {setup}`, and push to {registry}/NAME");
     }
+    let image_host = upload_host(login);
     let belongs_to = |other: &Image, image: &Image| {
         other.subject.as_ref() == Some(&image.digest) && other.repository == image.repository
     };
@@ -119,7 +143,7 @@ fn render_images(ImageList { registry, images, .. }: &ImageList) -> String {
         };
         let tags =
             if image.tags.is_empty() || image.subject.is_some() { "<none>".to_owned() } else { image.tags.join(",") };
-        let repository = format!("{registry}/{}", image.repository);
+        let repository = format!("{image_host}/{}", image.repository);
         vec![repository, tags, size, format!("{:.0}", image.last_push()), image.digest.to_string(), kind]
     };
     let listed = images.iter().filter(|other| !images.iter().any(|image| belongs_to(other, image)));

@@ -21,7 +21,7 @@ const FIRST_START_DELAY: Duration = Duration::from_millis(250);
 pub(super) enum Change<'a> {
     None,
     Cluster(&'a str),
-    /// The members, the tokens or the webhook.
+    /// The members, the tokens, the registry or the webhook.
     Account,
 }
 

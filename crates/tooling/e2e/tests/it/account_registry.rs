@@ -2,6 +2,7 @@
 
 mod clients;
 mod extended;
+mod operator;
 
 use crate::copies::restores::{BackupDirectory, back_up};
 use crate::remote_cli::Fixture;
@@ -139,7 +140,7 @@ fn clients_push_and_pull_images_that_only_their_account_sees() -> Result<()> {
     cli.output(&format!("registry push {} {host}/cli:oci", gateway.env.directory().join("copy.oci").display()))?;
     let listed = cli.output("registry list")?;
     for repository in ["web", "shop/podman", "cli"] {
-        ensure!(listed.contains(&format!("{host}/{repository} ")), "{listed}");
+        ensure!(listed.contains(&format!("{OWN_REGISTRY_HOST}/{repository} ")), "{listed}");
     }
 
     cli.run("registry remove web:2")?.expect_error("this account has no image web:2")?;

@@ -48,7 +48,7 @@ fn write_s3_credentials(directory: &Path) -> Result<PathBuf> {
 }
 
 /// Requires a command to fail with a message that contains `expected`.
-fn expect_error(result: Result<String>, expected: &str) -> Result<()> {
+pub(crate) fn expect_error(result: Result<String>, expected: &str) -> Result<()> {
     let error = format!("{:#}", result.err().with_context(|| format!("expected the error {expected:?}"))?);
     ensure!(error.contains(expected), "expected {expected:?}, got: {error}");
     Ok(())

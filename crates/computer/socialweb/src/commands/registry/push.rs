@@ -63,8 +63,8 @@ impl DefaultTag {
     }
 }
 
-/// Pushes the only image of an OCI layout or `docker save` archive as `REPOSITORY[:TAG]`. Returns its full name with
-/// the digest. With an `architecture`, an image that was built for another one is refused.
+/// Pushes the only image of an OCI layout or `docker save` archive as `REPOSITORY[:TAG]`. Returns the name for
+/// workloads, with the digest. With an `architecture`, an image that was built for another one is refused.
 pub(crate) async fn push_archive(
     login: &Login,
     archive: File,
@@ -73,7 +73,7 @@ pub(crate) async fn push_archive(
     architecture: Option<Architecture>,
     progress: &mut Progress,
 ) -> Result<String> {
-    let (repository, selector) = parse_name(without_host(name, &login.gateway))?;
+    let (repository, selector) = parse_name(without_host(name, login))?;
     let tag = match selector {
         None => None,
         Some(Selector::Tag(tag)) => Some(tag),
