@@ -27,6 +27,8 @@ use std::time::Duration;
 const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 const CONFIGURATION_MEDIA_TYPE: &str = "application/vnd.oci.image.config.v1+json";
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+/// Without a buffer, an upload has chunks of 8 KiB, and each of them wakes several threads.
+const READ_BUFFER_BYTES: usize = 1 << 20;
 
 /// A file of the archive. It serializes as an OCI descriptor.
 #[derive(Serialize)]
@@ -167,7 +169,7 @@ impl RegistryClient<'_> {
             // The response to HEAD has no message.
             _ => return self.send(self.request(Method::GET, &format!("blobs/{}", blob.digest))).await.map(drop),
         }
-        let mut content = archive.content(&blob.path)?;
+        let mut content = BufReader::with_capacity(READ_BUFFER_BYTES, archive.content(&blob.path)?);
         let chunks =
             archive_format::stream::produce(move |mut output| Ok(io::copy(&mut content, &mut output).map(drop)?));
         let sent_bytes = Arc::new(AtomicU64::new(0));
