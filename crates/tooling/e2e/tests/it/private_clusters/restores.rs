@@ -26,7 +26,7 @@ fn a_restore_publishes_nothing_that_has_become_private() -> Result<()> {
         cli.output(&format!("cluster delete {cluster}"))?;
         cli.output(&format!("cluster restore {cluster} --in-place --backup {backup}"))?;
         assert_eq!(access(cluster)?, "private", "{cluster}");
-        cli.output(&format!("cluster delete {cluster}"))?;
+        cli.output(&format!("cluster delete {cluster} --purge"))?;
     }
 
     // The name now belongs to two clusters.
