@@ -133,7 +133,7 @@ fn a_fork_and_an_import_on_another_server_have_the_objects_and_new_credentials()
     env.run(&["cluster", "fork", "source", "fork"])?;
     check_copy(&source, &env.kubectl("fork")?)?;
     expect_error(env.run(&["cluster", "fork", "source", "fork"]), "already exists")?;
-    expect_error(env.run(&["cluster", "fork", "source", "Not/Valid"]), "metadata.name")?;
+    expect_error(env.run(&["cluster", "fork", "source", "Not/Valid"]), "a cluster name must have")?;
     expect_error(env.run(&["cluster", "fork", "missing", "a"]), "there is no cluster")?;
 
     let archive = file(&env, "source.cluster");

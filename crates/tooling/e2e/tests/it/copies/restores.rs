@@ -98,7 +98,7 @@ mod long {
 
         expect_error(restore(&[]), "choose a new name with --as")?;
         expect_error(restore(&["--as=a", "--backup=missing"]), "has no backup \"missing\"")?;
-        expect_error(restore(&["--as=Not_Valid"]), "metadata.name")?;
+        expect_error(restore(&["--as=Not_Valid"]), "a cluster name must have")?;
         expect_error(env.run(&["cluster", "restore", "missing"]), "no backup has a cluster")?;
         restore(&["--as=copy"])?;
         check_copy(&source, &env.kubectl("copy")?)?;
