@@ -30,9 +30,9 @@ async function describeDownload(page: Page): Promise<[string, string[]]> {
   return [description, lifetimes];
 }
 
-async function expectLimit(page: Page, role: string) {
+async function expectLimit(page: Page, needed: string) {
   await heading(page, "Your role does not include this").waitFor();
-  await waitForText(page, `needs the role ${role}`);
+  await waitForText(page, `needs ${needed}`);
   assert.equal(await page.getByText(/Loading failed|Try again/).count(), 0);
 }
 
@@ -47,11 +47,14 @@ async function visitAsViewer(viewer: Page) {
   await downloadKubeconfig(viewer);
   await row(viewer, member, "Active").waitFor();
   await openTab(viewer, "Secrets");
-  await expectLimit(viewer, "edit");
+  await expectLimit(viewer, "the role edit");
   await checkPage(viewer, "limit");
+  await openTab(viewer, "Objects");
+  await field(viewer, "Kind").selectOption("Secret");
+  await expectLimit(viewer, "a higher role");
   await link(viewer, "Tokens").click();
   await heading(viewer, "Tokens").waitFor();
-  await expectLimit(viewer, "admin");
+  await expectLimit(viewer, "the role admin");
 }
 
 async function listHolders(page: Page) {

@@ -9,7 +9,7 @@ use crate::cluster::ClusterName;
 use crate::kubernetes::check_status;
 use crate::service::Gateway;
 use crate::websocket::{Source, Upgrade};
-use crate::{Error, ErrorKind, Result};
+use crate::{CliHint as _, Error, ErrorKind, Result};
 use axum::body::Body;
 use axum::extract::ws::Message;
 use axum::response::{IntoResponse, Response};
@@ -47,6 +47,12 @@ async fn open(gateway: &Arc<Gateway>, parts: &Parts) -> Result<(&'static str, So
     let client = caller.owner_client(&cluster).await?;
     let target = format!("/{path}?{}", parts.uri.query().unwrap_or_default());
     let response = client.raw(Method::GET, &target, JSON, Bytes::new()).await?;
+    if response.status() == http::StatusCode::FORBIDDEN && caller.member.is_some() {
+        // Kubernetes names the member's DID and the verb.
+        let cause = check_status(&client, response).await.err().map(|error| error.message).unwrap_or_default();
+        let error = Error::role_required("a member needs a higher role in this cluster to read this; ask its owner");
+        return Err(error.with_cli_hint(format!(" ({cause})")));
+    }
     let body = Body::new(check_status(&client, response).await?.into_body());
     let messages = body.into_data_stream().map_err(|error| ErrorKind::ClusterUnavailable.with(error)).boxed();
     let failure = Box::pin(async move {
