@@ -1,7 +1,7 @@
 //! The methods that list the scheduled backups of an account's clusters, restore a cluster from one, and purge a
-//! deleted cluster. An operator can call them for another account.
+//! deleted cluster. The operator can call them for another account.
 
-use crate::auth::{Access, Caller, authorize};
+use crate::auth::Caller;
 use crate::cluster::{ClusterName, Phase, name_of};
 use crate::methods::operator::{find_subject, list_workspaces};
 use crate::methods::{Call, omit_nulls};
@@ -50,11 +50,11 @@ pub struct BackupScope<'a> {
     pub account: &'a Account,
     /// The logical cluster of the workspace that had the cluster. The default is the account's.
     pub source_workspace: Option<&'a str>,
-    /// Whether an operator asks. Their restores are not rate limited, and their errors can name the backup storage.
+    /// Whether the operator asks. Their restores are not rate limited, and their errors can name the backup storage.
     pub is_for_operator: bool,
 }
 
-/// The parameters with which an operator selects the backups of another account.
+/// The parameters with which the operator selects the backups of another account.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Selection {
@@ -65,39 +65,32 @@ struct Selection {
 impl Selection {
     /// Checks the caller's rights, and returns the selected account.
     async fn account(&self, caller: &Caller) -> Result<Account> {
-        if let Some(workspace) = &self.source_workspace {
-            // This copies data from one account to another.
-            if !caller.is_operator_account_sign_in() {
-                return Err(ErrorKind::Forbidden.with("only the operator account can name the workspace of a backup"));
-            }
-            if !is_workspace(workspace) {
-                return Err(Error::invalid(
-                    "the source workspace must be root, or the ID that the list of all backups shows",
-                ));
-            }
+        if self.subject.is_some() || self.source_workspace.is_some() {
+            check_operator(caller)?;
         }
-        let Some(subject) = &self.subject else { return Ok(caller.account.clone()) };
-        check_operator(caller).await?;
-        let account = find_subject(&caller.gateway, subject).await?;
-        if account.did.is_operator() && !caller.is_operator_account_sign_in() {
-            return Err(ErrorKind::Forbidden.with("only the operator account can use its own backups"));
+        if self.source_workspace.as_deref().is_some_and(|workspace| !is_workspace(workspace)) {
+            return Err(Error::invalid(
+                "the source workspace must be root, or the ID that the list of all backups shows",
+            ));
         }
-        Ok(account)
+        match &self.subject {
+            Some(subject) => find_subject(&caller.gateway, subject).await,
+            None => Ok(caller.account.clone()),
+        }
     }
 
     fn scope<'a>(&'a self, caller: &Caller, account: &'a Account) -> BackupScope<'a> {
-        let is_for_operator = self.subject.is_some() || caller.is_operator_account_sign_in();
+        let is_for_operator = caller.is_operator_account_sign_in();
         BackupScope { account, source_workspace: self.source_workspace.as_deref(), is_for_operator }
     }
 }
 
-async fn check_operator(caller: &Caller) -> Result<()> {
-    if caller.member.is_some() {
-        return Err(
-            ErrorKind::Forbidden.with("no member may use the backups of other accounts; switch to your own account")
-        );
+/// A restore can publish or replace a cluster's data, to which an `--operator-account` has no access.
+fn check_operator(caller: &Caller) -> Result<()> {
+    if caller.is_operator_account_sign_in() {
+        return Ok(());
     }
-    authorize(&caller.gateway, &caller.account.did, caller.session.as_ref(), Access::Operator).await.map(drop)
+    Err(ErrorKind::Forbidden.with("only the operator account can use the backups of other accounts"))
 }
 
 /// `listBackups`.
@@ -136,7 +129,7 @@ pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
 
 /// Lists the backups of all workspaces, and those of their accounts that still exist.
 async fn list_all(caller: &Caller, cluster: Option<&str>, only_deleted: bool) -> Result<Value> {
-    check_operator(caller).await?;
+    check_operator(caller)?;
     let backups = transfers(&caller.gateway)?.list_all_backups(cluster, only_deleted).await?;
     let ids: BTreeSet<&str> =
         backups.iter().filter_map(|backup| owning_account(backup.workspace.as_deref()?)).collect();
@@ -229,7 +222,7 @@ async fn denied_account(caller: &Caller) -> Result<Error> {
     Ok(ErrorKind::Forbidden.with("a suspended or revoked account cannot get a new cluster").with_cli_hint(hint))
 }
 
-/// An operator's client cannot read the cluster of another account, so the call waits in its place.
+/// The operator's client cannot read the cluster of another account, so the call waits in its place.
 async fn wait_until_started(caller: &Caller, mut cluster: Cluster) -> Cluster {
     let started = Instant::now();
     while Phase::of(&cluster) == Phase::Initializing && started.elapsed() < READY_TIMEOUT {

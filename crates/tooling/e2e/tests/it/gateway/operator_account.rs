@@ -178,8 +178,8 @@ fn the_members_and_tokens_of_the_operator_account_reach_only_its_clusters() -> R
         ("getKubeconfig", json!({"name": "shop", "ttlSeconds": 86_401}), "to 86400"),
         ("getWorkspaceKubeconfig", json!({"path": "root:team"}), "no member may"),
         ("listAccounts", json!({}), "session of an operator"),
-        ("listBackups", json!({"all": true}), "no member may"),
-        ("purgeCluster", json!({"name": "shop", "subject": user.did}), "no member may"),
+        ("listBackups", json!({"all": true}), "only the operator account"),
+        ("purgeCluster", json!({"name": "shop", "subject": user.did}), "only the operator account"),
         ("restoreCluster", json!({"source": "shop", "sourceWorkspace": "root"}), "only the operator account"),
     ] {
         expect_refusal(&gateway, &member, method, input, expected)?;
@@ -228,7 +228,7 @@ fn the_members_and_tokens_of_the_operator_account_reach_only_its_clusters() -> R
 }
 
 #[test]
-fn only_operators_use_the_backups_of_other_accounts() -> Result<()> {
+fn only_the_operator_account_uses_the_backups_of_other_accounts() -> Result<()> {
     let backups = BackupDirectory::new()?;
     let (network, gateway, user) = open_gateway(Mode::InProcess, &[&backups.flag(), "--operator-account=helper.test"])?;
     let operator = Operator(&gateway);
@@ -248,12 +248,14 @@ fn only_operators_use_the_backups_of_other_accounts() -> Result<()> {
 
     User::create(&network, "helper.test")?;
     let helper = gateway.sign_in("helper.test")?;
-    assert_eq!(gateway.call(&helper, "listBackups", &json!({"subject": user.did}))?["backups"][0]["cluster"], "shop");
+    let public_copy = json!({"subject": user.did, "source": "shop", "name": "leak", "access": "public"});
+    expect_refusal(&gateway, &helper, "restoreCluster", public_copy, "only the operator account")?;
     for (credential, input, expected) in [
         (&helper, json!({"sourceWorkspace": workspace}), "only the operator account"),
+        (&helper, json!({"all": true}), "only the operator account"),
         (&helper, json!({"subject": OPERATOR_DID}), "only the operator account"),
-        (&gateway.sign_in(HANDLE)?, json!({"subject": "helper.test"}), "session of an operator"),
-        (&user.tokens(), json!({"all": true}), "session of an operator"),
+        (&gateway.sign_in(HANDLE)?, json!({"subject": "helper.test"}), "only the operator account"),
+        (&user.tokens(), json!({"all": true}), "only the operator account"),
     ] {
         expect_refusal(&gateway, credential, "listBackups", input, expected)?;
     }
