@@ -26,6 +26,8 @@ pub struct Error {
 
 /// The field of an XRPC error, and of the `details` of an [`ApiError`], that the console shows instead of `message`.
 const CONSOLE_MESSAGE: &str = "consoleMessage";
+/// The `reason` of a write for which the store has no room.
+const OUT_OF_SPACE: &str = "InsufficientStorage";
 
 /// An error whose message can end with commands or flags, which the web console leaves out.
 pub trait CliHint {
@@ -160,6 +162,10 @@ impl Error {
         Self { reason: Some("RoleRequired"), ..ErrorKind::Forbidden.with(message) }
     }
 
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.reason == Some(OUT_OF_SPACE)
+    }
+
     /// Converts an error of the Kubernetes API.
     pub(crate) fn from_status(code: u16, message: &str) -> Self {
         let kind = match code {
@@ -203,9 +209,15 @@ impl From<ApiError> for Error {
             return Self::internal(error);
         }
         let detail = |name: &str| error.details.as_ref().and_then(|details| details[name].as_str());
-        let lacks_volumes = detail("reason") == Some(Self::MISSING_VOLUMES);
+        let reason = if detail("reason") == Some(Self::MISSING_VOLUMES) {
+            Some(Self::MISSING_VOLUMES)
+        } else if error.code == StatusCode::INSUFFICIENT_STORAGE.as_u16() {
+            Some(OUT_OF_SPACE)
+        } else {
+            None
+        };
         Self {
-            reason: lacks_volumes.then_some(Self::MISSING_VOLUMES),
+            reason,
             console_message: detail(CONSOLE_MESSAGE).map(Box::from),
             ..Self::from_status(error.code, &error.message)
         }

@@ -9,7 +9,7 @@ use self::holders::Holders;
 use super::operator::root_client;
 use super::{Call, datetime, omit_nulls};
 use crate::auth::Caller;
-use crate::cluster::{ClusterName, check_ready};
+use crate::cluster::{ClusterName, check_ready, name_of};
 use crate::members::{Member, issuer_prefix};
 use crate::sessions::Session;
 use crate::{CliHint as _, Error, ErrorKind, Result};
@@ -17,7 +17,7 @@ use api::account::{CertificateRecord, MemberRole};
 use api::kcp::tenancy::is_path;
 use api::{Cluster, Workspace};
 use atproto::Secret;
-use controller_runtime::ApiKind;
+use controller_runtime::{ApiKind, Client};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -26,6 +26,8 @@ use std::time::Duration;
 const MIN_TTL_SECS: i64 = 60;
 const MAX_TTL_SECS: i64 = 86_400;
 const MAX_OPERATOR_TTL_SECS: i64 = 7 * 86_400;
+/// The `kubeconfig` subresource accepts no shorter lifetime.
+const MIN_UNRECORDED_TTL: Duration = Duration::from_secs(600);
 const DEFAULT_TTL: Duration = Duration::from_secs(28_800);
 /// The valid kubeconfigs of one member for one cluster.
 const MAX_PER_MEMBER: usize = 32;
@@ -87,13 +89,40 @@ pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
         (Some(member), None) => issue_for_member(&caller, member, &cluster, lifetime, issued_by).await?,
         (None, None) => {
             let address = caller.api_address();
-            gateway.control_plane.issue_kubeconfig(&caller.account, &cluster, lifetime, issued_by, address).await?
+            let issued =
+                gateway.control_plane.issue_kubeconfig(&caller.account, &cluster, lifetime, issued_by, address).await;
+            if let Some(lifetime) = lifetime
+                && caller.uses_socket()
+                && issued.as_ref().is_err_and(Error::is_out_of_space)
+            {
+                return issue_on_full_disk(&caller, &cluster, lifetime).await;
+            }
+            issued?
         }
     };
     tracing::info!(did = %caller.user(), cluster = name, %serial, "issued a kubeconfig");
     Ok(
         json!({"kubeconfig": kubeconfig, "instance": cluster.metadata.uid, "serial": serial, "notAfter": datetime(not_after)}),
     )
+}
+
+/// Issues a kubeconfig without a record, because the operator needs kubectl to free space.
+async fn issue_on_full_disk(caller: &Caller, cluster: &Cluster, lifetime: Duration) -> Result<Value> {
+    let name = name_of(cluster);
+    let seconds = lifetime.max(MIN_UNRECORDED_TTL).as_secs().cast_signed();
+    let client = root_client(&caller.gateway);
+    let mut output = issue_unrecorded(&client, ApiKind::of::<Cluster>(), name, seconds).await?;
+    output["instance"] = json!(cluster.metadata.uid);
+    tracing::warn!(cluster = name, "the disk is full, so the operator has got a kubeconfig that cannot be revoked");
+    Ok(output)
+}
+
+/// Uses the `kubeconfig` subresource of a Cluster or a Workspace, which stores nothing.
+async fn issue_unrecorded(client: &Client, kind: ApiKind, name: &str, seconds: i64) -> Result<Value> {
+    let body = json!({"apiVersion": api::API_VERSION, "kind": "Kubeconfig", "spec": {"expirationSeconds": seconds}});
+    let response = client.dynamic(kind).create_subresource("", name, api::KUBECONFIG, &body).await?;
+    let status = &response["status"];
+    Ok(json!({"kubeconfig": status["kubeconfig"], "notAfter": status["expirationTimestamp"]}))
 }
 
 /// Issues the certificate of an administrator. Unlike with the owner's, the credentials that it obtains end with it.
@@ -207,16 +236,12 @@ async fn issue_for_path(caller: &Caller, path: &str, ttl_seconds: Option<i64>) -
         ));
     };
     let seconds = ttl_seconds.unwrap_or(DEFAULT_TTL.as_secs().cast_signed());
-    let body = json!({"apiVersion": api::API_VERSION, "kind": "Kubeconfig", "spec": {"expirationSeconds": seconds}});
     let client = root_client(&caller.gateway).cluster(parent);
-    let workspaces = client.dynamic(ApiKind::of::<Workspace>());
-    let response = workspaces.create_subresource("", name, api::KUBECONFIG, &body).await.map_err(|error| {
-        let error = Error::from(error);
-        error.kind.with(format!("cannot issue a kubeconfig for {path}: {}", error.message))
-    })?;
+    let output = issue_unrecorded(&client, ApiKind::of::<Workspace>(), name, seconds)
+        .await
+        .map_err(|error| error.kind.with(format!("cannot issue a kubeconfig for {path}: {}", error.message)))?;
     tracing::info!(path, "issued the operator a workspace kubeconfig");
-    let status = &response["status"];
-    Ok(json!({"kubeconfig": status["kubeconfig"], "notAfter": status["expirationTimestamp"]}))
+    Ok(output)
 }
 
 /// Revokes a cluster's valid certificates, or only those that `issuer` requested. Returns their number.
