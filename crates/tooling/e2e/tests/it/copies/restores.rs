@@ -169,10 +169,11 @@ mod long {
         let all = run_json(env, &["cluster", "backups", "shop", "--all"])?;
         let workspace = string(&all[0]["workspace"])?;
         let other = fixture.user("second.test")?.tokens();
-        assert_eq!(gateway.call(&other, "listBackups", &json!({"all": true}))?, json!({"backups": []}));
+        assert_eq!(gateway.call(&other, "listBackups", &json!({}))?, json!({"backups": []}));
         for source in ["shop", "operators", "missing"] {
             let input = json!({"source": source, "backup": backup, "sourceWorkspace": workspace});
-            let response = gateway.try_call(&other, "restoreCluster", &input)?;
+            assert_eq!(outcome(&gateway.try_call(&other, "restoreCluster", &input)?), "403 Forbidden");
+            let response = gateway.try_call(&other, "restoreCluster", &json!({"source": source, "backup": backup}))?;
             assert_eq!(outcome(&response), "404 NotFound");
             let message =
                 format!("cluster {source:?} has no backup {backup:?}; list its backups, and choose one of them");
