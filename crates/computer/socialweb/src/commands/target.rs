@@ -6,7 +6,7 @@
 use super::cluster::Backend;
 use crate::arguments::remote::{RemoteFlags, TargetFlags};
 use crate::paths::Paths;
-use crate::program::is_client;
+use crate::program::{PROGRAM, is_client};
 use crate::remote::{Login, Session, environment_token};
 use anyhow::{Result, bail, ensure};
 use std::io::IsTerminal;
@@ -45,6 +45,7 @@ pub(super) async fn connect(paths: &Paths, flags: &TargetFlags, change: Change<'
     // Clap misses a conflict between global flags on either side of the subcommand.
     ensure!(!local || remote.gateway.is_none(), "--local cannot be used with --gateway");
     let target = if *local { Target::Local } else { select(paths, remote).await? };
+    let is_default = matches!(target, Target::LocalByDefault);
     match (target, change) {
         (Target::Gateway(login), _) => return Session::new(*login),
         (Target::LocalByDefault, Change::None) => print_default_notice(remote),
@@ -58,7 +59,12 @@ pub(super) async fn connect(paths: &Paths, flags: &TargetFlags, change: Change<'
         }
         (Target::Local, _) => {}
     }
-    Session::local(paths).await
+    match Session::local(paths).await {
+        Err(error) if is_default && !has_local_server(paths) => {
+            bail!("{error:#}\nYou are not logged in to another server; run `{PROGRAM} login HANDLE --gateway URL`")
+        }
+        result => result,
+    }
 }
 
 /// Selects the target of a command that has no `--local` flag.
