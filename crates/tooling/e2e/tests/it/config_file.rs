@@ -18,7 +18,7 @@ fn serve_reads_the_file_and_a_flag_replaces_its_key() -> Result<()> {
 
     // `--audit-log-path` requires `--audit-policy-file`, which only the file has.
     let server = cli.stream("--state own serve --config-file etc/serve.toml --log info --audit-log-path flag.log")?;
-    server.wait_for_output("serving", WAIT_TIMEOUT)?;
+    server.wait_for_output("serving address=", WAIT_TIMEOUT)?;
     ensure!(cli.json("--state own admin status")?["running"] == true);
     ensure!(cli.home().join("flag.log").exists(), "the flag's path does not start at the working directory");
     ensure!(!directory.join("file.log").exists(), "the flag has not replaced the key");

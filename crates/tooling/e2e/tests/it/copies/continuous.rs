@@ -105,7 +105,11 @@ fn an_owner_returns_to_a_moment_undoes_that_and_gets_a_deleted_cluster_back() ->
     write(&kubectl, "last")?;
     let logical_cluster = kubectl.logical_cluster()?;
     market.cli.output("cluster delete shop --purge")?;
-    ensure!(market.cli.output("cluster backups shop")?.contains("Continuous"), "the last moment is not listed at once");
+    let newest = market.cli.json("cluster backups shop")?[0].take();
+    ensure!(
+        string(&newest["id"])? > undo && newest["undoesRestore"].is_null(),
+        "the last moment is not listed at once"
+    );
     ensure!(market.cli.output("cluster backups")?.contains("shop"), "the deleted cluster is not listed");
     market.cli.output("cluster restore shop --in-place")?;
     let returned = market.cli.kubectl("returned.kubeconfig", "shop")?;

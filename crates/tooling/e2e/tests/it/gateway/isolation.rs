@@ -118,6 +118,8 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     "revokeKubeconfig" => "404 KubeconfigNotFound",
                     "deleteImage" | "revokeRegistryToken" => "404 NotFound",
                     "forkCluster" => "409 Conflict",
+                    // The input's `spec` requires a new cluster.
+                    "createCluster" => "409 Conflict",
                     "createTemporaryCluster" => "404 ClusterNotFound",
                     // The input is not an archive.
                     "importCluster" => "400 InvalidRequest",

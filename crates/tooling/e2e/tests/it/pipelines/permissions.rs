@@ -107,6 +107,8 @@ fn input(method: &str, cluster: &str) -> Value {
             input["services"] = json!([{"name": "worker", "image": {"reference": e2e::IMAGE, "defaults": {}}}]);
             input["dryRun"] = json!(true);
         }
+        // With a `spec`, it could not start an existing cluster.
+        "createCluster" => input["spec"] = Value::Null,
         "startAppCommand" => input["command"] = json!(["true"]),
         "getAppCommand" | "stopAppCommand" => input["id"] = json!("absent"),
         _ => {}
