@@ -2,7 +2,7 @@
 apiVersion: apis.kcp.io/v1alpha1
 kind: APIResourceSchema
 metadata:
-  name: v1alpha1-488742f0.gateways.apps.socialweb.computer
+  name: v1alpha1-93c3c33d.gateways.apps.socialweb.computer
 spec:
   group: apps.socialweb.computer
   names:
