@@ -312,9 +312,10 @@ fn sign_in_as_operator(reader: &mut Reader, installation: &ServiceHost, server: 
 fn log_in(reader: &mut Reader, operator_link: Option<&str>) -> Result<()> {
     let step = reader.next("login")?;
     let login = reader.start(&step, &[])?;
-    let origin = format!("https://{DOMAIN}");
-    let path = login.wait_for_rest_of_line(&origin, WAIT_TIMEOUT)?;
-    approve_in_browser(reader, "console/approve-login.ts", &format!("{origin}{path}"), USER, operator_link)?;
+    // A `logout` in the same step prints the origin too, without a slash.
+    let root_url = format!("https://{DOMAIN}/");
+    let path = login.wait_for_rest_of_line(&root_url, WAIT_TIMEOUT)?;
+    approve_in_browser(reader, "console/approve-login.ts", &format!("{root_url}{path}"), USER, operator_link)?;
     check_output(&step.0, &finish(login)?)
 }
 
