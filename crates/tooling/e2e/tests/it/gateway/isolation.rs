@@ -114,6 +114,24 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     "401 Unauthorized",
                     "{method}"
                 );
+                // These fields select something outside the caller's account, so only the operator may send them.
+                let operator_field = match method {
+                    "listBackups" | "restoreCluster" | "purgeCluster" => Some(("subject", "403 Forbidden")),
+                    "getWorkspaceKubeconfig" => Some(("path", "400 InvalidRequest")),
+                    _ => None,
+                };
+                if let Some((_, refusal)) = operator_field {
+                    assert_eq!(gateway.outcome(&session, method, &input("ci"))?, refusal, "{method}");
+                }
+                let input = |cluster: &str| {
+                    let mut input = input(cluster);
+                    if let Some((field, _)) = operator_field
+                        && let Some(fields) = input.as_object_mut()
+                    {
+                        fields.remove(field);
+                    }
+                    input
+                };
                 let expected = match method {
                     "revokeKubeconfig" => "404 KubeconfigNotFound",
                     "deleteImage" | "revokeRegistryToken" => "404 NotFound",

@@ -131,8 +131,9 @@ fn check_workloads(env: &TestEnv, recorded: &Recorded) -> Result<()> {
             assert_eq!(release[field], expected[field], "{field}");
         }
     }
+    // The status of each cluster has the recorded port until its controller has run.
+    until("the new URL", WAIT_TIMEOUT, || Ok(site(env, "shop")?.expect("/", 401, "").is_ok()))?;
     let shop = site(env, "shop")?;
-    shop.expect("/", 401, "")?;
     shop.expect_with_secret(&recorded.header_secret, "V=2")?;
     assert_eq!(run_with_command(env, &["app", "exec", "db", "--cluster=shop"], &["cat", "/data/row"])?, "kept\n");
     env.run(&["app", "rollback", "web", "--cluster=shop", "--to=1", "--with-secrets", "--no-wait"])?;
