@@ -48,7 +48,7 @@ pub struct Page<'a> {
     pub site: Option<&'a str>,
     /// The reason, as a sentence without a full stop.
     pub title: &'a str,
-    /// What the visitor can do, in whole sentences.
+    /// The visitor's next step, in whole sentences.
     pub next_step: &'a str,
     /// Only a browser gets it.
     pub link: Option<Link<'a>>,

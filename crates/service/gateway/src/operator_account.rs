@@ -65,7 +65,7 @@ impl Caller {
 }
 
 impl Gateway {
-    /// Fails if a new member of the operator account could not sign in. A server admits nobody else by default.
+    /// Fails if a new member of the operator account could not sign in. By default, only the operator can.
     pub(crate) async fn check_member_is_admitted(&self, did: &Did, handle: Option<&Handle>) -> Result<()> {
         match self.policy.check(did, handle).await {
             Err(error) if error.kind == ErrorKind::Forbidden && did.is_atproto_account() => {
@@ -79,7 +79,7 @@ impl Gateway {
         }
     }
 
-    /// Fails if nobody could sign in to accept an invitation.
+    /// Fails if the sign-in policy admits no user who could accept an invitation.
     pub(crate) fn check_anyone_is_admitted(&self) -> Result<()> {
         if self.policy.rules().admits_atproto_accounts() || self.options.issuers.has_rules() {
             return Ok(());

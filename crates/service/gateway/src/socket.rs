@@ -1,6 +1,6 @@
 //! The identity of the requests on the gateway's Unix socket. Each is a command-line sign-in of the operator account.
 //!
-//! Whoever can open the socket can also read the server's keys, so it needs no credential and has no rate limits. The
+//! A user who can open the socket can also read the server's keys, so it needs no credential and has no rate limits. The
 //! identity is an extension of the request, which no header can set.
 
 use crate::Result;

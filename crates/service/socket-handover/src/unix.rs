@@ -77,7 +77,7 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
     }
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     rustix::net::bind(&socket, &SocketAddrUnix::new(path)?)?;
-    // The socket refuses all connections until it listens, so the mode that the umask gave it admits nobody.
+    // The socket refuses all connections until it listens, so the mode that the umask gave it admits no client.
     fs::set_permissions(path, Permissions::from_mode(0o600))?;
     rustix::net::listen(&socket, BACKLOG)?;
     Ok(socket.into())

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// background for the first time.
 const FIRST_START_DELAY: Duration = Duration::from_millis(250);
 
-/// What a command changes, if a change on the wrong server would do harm.
+/// The subject that a command changes, if a change on the wrong server would do harm.
 #[derive(Clone, Copy)]
 pub(super) enum Change<'a> {
     None,
