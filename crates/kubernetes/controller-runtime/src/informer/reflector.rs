@@ -29,6 +29,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, RwLock, watch};
 use tokio::time::Instant;
 
+/// A watch that ends sooner than this without an event counts as a failure, as in client-go.
+const MIN_WATCH_DURATION: Duration = Duration::from_secs(1);
+
 /// Keeps the cache of one kind up to date. It is not generic, so it is compiled once instead of once per kind.
 pub(crate) struct Reflector {
     pub(super) client: Client,
@@ -80,13 +83,21 @@ impl Reflector {
             self.finished_lists.send_replace(request);
             loop {
                 let start_version = resource_version.clone();
+                let started_at = Instant::now();
                 let result = tokio::select! {
                     result = self.watch(&mut resource_version) => result,
                     _ = list_requests.changed() => break,
                     () = self.partition_shrunk.notified() => continue,
                 };
+                let has_advanced = resource_version != start_version;
                 match result {
-                    Ok(()) => backoff.reset(),
+                    Ok(()) if has_advanced || started_at.elapsed() >= MIN_WATCH_DURATION => backoff.reset(),
+                    Ok(()) => {
+                        // A server that is shutting down ends every watch immediately.
+                        let delay = backoff.next_delay();
+                        tracing::debug!(resource, ?delay, "the watch ended immediately");
+                        tokio::time::sleep(delay).await;
+                    }
                     Err(error) if error.is_expired() => {
                         tracing::debug!(resource, version = resource_version, "the watch's version is too old");
                         // Avoid a tight loop if the server expires every watch immediately.
@@ -94,7 +105,7 @@ impl Reflector {
                         break;
                     }
                     Err(error) => {
-                        if resource_version != start_version {
+                        if has_advanced {
                             backoff.reset();
                         }
                         let delay = backoff.next_delay();

@@ -125,6 +125,36 @@ async fn lists_watches_and_lists_again_when_the_version_is_too_old() {
     tasks.join(Duration::from_secs(5)).await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_watch_that_ends_immediately_without_an_event_delays_the_next() {
+    let (watches, events): (Vec<_>, Vec<_>) = (0..6).map(|_| mpsc::unbounded_channel()).unzip();
+    let list = MockResponse::List(200, json!({"metadata": {"resourceVersion": "5"}, "items": []}));
+    let responses = std::iter::once(list).chain(events.into_iter().map(MockResponse::Watch)).collect();
+    let server = Arc::new(MockTransport { responses: Mutex::new(responses), requests: Mutex::default() });
+    let backoff = BackoffOptions { initial: Duration::from_secs(2), jitter: 0.0, ..BackoffOptions::default() };
+    let options = InformerOptions { backoff, ..InformerOptions::default() };
+    let informers = Informers::new(&Client::new(server.clone(), "root"), options);
+    let informer = informers.of::<ConfigMap>();
+    let mut tasks = TaskSet::new(Shutdown::new());
+    informers.start(&mut tasks);
+    informer.synced().await;
+    wait_until("the first watch starts", || server.requests.lock().len() == 2).await;
+
+    // The duration of each watch in seconds, whether it has an event, and the expected delay in seconds.
+    let cases = [(0, false, 2), (0, false, 4), (0, true, 0), (0, false, 2), (1, false, 0), (0, false, 2)];
+    for (index, (watch, (duration, has_event, delay))) in watches.into_iter().zip(cases).enumerate() {
+        tokio::time::sleep(Duration::from_secs(duration)).await;
+        if has_event {
+            watch.send(json!({"type": "ADDED", "object": config_map_json("a", "one", 6, "u1")})).unwrap();
+        }
+        let requests = server.requests.lock().len();
+        let ended_at = tokio::time::Instant::now();
+        drop(watch);
+        wait_until("the next watch starts", || server.requests.lock().len() > requests).await;
+        assert_eq!(ended_at.elapsed().as_secs(), delay, "watch {index}");
+    }
+}
+
 #[test]
 fn own_writes_are_visible_and_not_overwritten_by_stale_events() {
     let store = Store::<ConfigMap>::new();
