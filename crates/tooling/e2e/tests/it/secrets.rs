@@ -69,10 +69,7 @@ fn use_every_command(cli: &Cli, target: &str) -> Result<()> {
 fn the_commands_work_and_leave_no_value_in_a_file() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (policy, audit_log) = (directory.path().join("policy.yaml"), directory.path().join("audit.log"));
-    fs::write(
-        &policy,
-        "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None, verbs: [watch]}, {level: RequestResponse}]}",
-    )?;
+    fs::write(&policy, "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: RequestResponse}]}")?;
     let env = TestEnv::with_mode(
         Mode::ChildProcess,
         &[&format!("--audit-policy-file={}", policy.display()), &format!("--audit-log-path={}", audit_log.display())],
