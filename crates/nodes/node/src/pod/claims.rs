@@ -43,8 +43,15 @@ pub(crate) fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
     volume.ephemeral.as_ref().map(|_| format!("{pod}-{}", volume.name))
 }
 
+/// A claim that a Pod can mount.
+pub(crate) struct ResolvedClaim {
+    pub(crate) backing: BackingPath,
+    /// Whether an attached disk has the data. Otherwise the PersistentVolume has chosen a path of the node.
+    pub(crate) is_disk: bool,
+}
+
 /// Resolves a claim of a Pod to a path on the node, and attaches its disk if it has one.
-pub(crate) async fn resolve(context: &Context, pod: &Pod, claim_name: &str) -> Result<BackingPath, String> {
+pub(crate) async fn resolve(context: &Context, pod: &Pod, claim_name: &str) -> Result<ResolvedClaim, String> {
     let client = &context.client;
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let pvc_error = |reason: String| format!("error processing PVC {namespace}/{claim_name}: {reason}");
@@ -57,12 +64,13 @@ pub(crate) async fn resolve(context: &Context, pod: &Pod, claim_name: &str) -> R
         .map_err(|error| pvc_error(format!("failed to fetch PV {pv_name} from API server: {}", describe(error))))?
         .ok_or_else(|| pvc_error(format!("failed to fetch PV {pv_name} from API server: not found")))?;
     match volume_source(pod, pvc.as_ref(), &pv).map_err(pvc_error)? {
-        Source::Path(backing) => Ok(backing),
+        Source::Path(backing) => Ok(ResolvedClaim { backing, is_disk: false }),
         Source::Disk { handle, mode } => {
             let persistent = context.persistent_volumes.as_ref().ok_or("this node cannot attach disks")?;
             let path = persistent.acquire(pod, &handle, mode).await;
             let path = path.map_err(|error| pvc_error(runtime::error_chain(&*error)))?;
-            Ok(if is_volume_device(&path) { BackingPath::Device(path) } else { local_backing(pod, path) })
+            let backing = if is_volume_device(&path) { BackingPath::Device(path) } else { local_backing(pod, path) };
+            Ok(ResolvedClaim { backing, is_disk: true })
         }
     }
 }

@@ -3,6 +3,11 @@
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
 use node_api::capabilities::{self, Sharing};
+use std::collections::BTreeSet;
+
+/// The only paths of the node that a container may read. A read-only mount of another path can have writable submounts,
+/// sockets or the agent's keys.
+const TIME_ZONE_PATHS: [&str; 3] = ["/etc/localtime", "/etc/timezone", "/usr/share/zoneinfo"];
 
 /// A setting with which a container controls its node.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -12,7 +17,8 @@ use node_api::capabilities::{self, Sharing};
 )]
 pub(super) struct ControlsNode(String);
 
-pub(super) fn check(pod: &PodSpec, container: &Container) -> Result<(), ControlsNode> {
+/// `disk_claims` names the Pod's volumes whose claim is an attached disk. Any other claim is a path of the node.
+pub(super) fn check(pod: &PodSpec, container: &Container, disk_claims: &BTreeSet<String>) -> Result<(), ControlsNode> {
     let security = container.security_context.as_ref();
     if security.is_some_and(|security| security.privileged == Some(true)) {
         return Err(ControlsNode("privileged: true".to_owned()));
@@ -33,20 +39,30 @@ pub(super) fn check(pod: &PodSpec, container: &Container) -> Result<(), Controls
             return Err(ControlsNode(format!("the capability {name}")));
         }
     }
-    let writes_to_node = |mount: &VolumeMount| {
-        let volume = pod.volumes.iter().flatten().find(|volume| volume.name == mount.name);
-        volume.is_some_and(|volume| volume.host_path.is_some()) && mount.read_only != Some(true)
-    };
-    if container.volume_mounts.iter().flatten().any(writes_to_node) {
-        return Err(ControlsNode("a writable hostPath".to_owned()));
+    for mount in container.volume_mounts.iter().flatten() {
+        let Some(volume) = pod.volumes.iter().flatten().find(|volume| volume.name == mount.name) else { continue };
+        if let Some(source) = &volume.host_path {
+            let reads_time_zone = mount.read_only == Some(true) && TIME_ZONE_PATHS.contains(&source.path.as_str());
+            if !reads_time_zone {
+                return Err(ControlsNode(format!("the hostPath volume {}", volume.name)));
+            }
+        }
+        let has_claim = volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
+        if has_claim && !disk_claims.contains(&volume.name) {
+            return Err(ControlsNode(format!("the volume {}, whose claim is a path of the node,", volume.name)));
+        }
     }
     Ok(())
 }
 
 /// Like [`check`], for a container that has started while the connections were allowed. On the node's network, it then has
 /// the capabilities that a later start drops.
-pub(super) fn check_running(pod: &PodSpec, container: &Container) -> Result<(), ControlsNode> {
-    check(pod, container)?;
+pub(super) fn check_running(
+    pod: &PodSpec,
+    container: &Container,
+    disk_claims: &BTreeSet<String>,
+) -> Result<(), ControlsNode> {
+    check(pod, container, disk_claims)?;
     if pod.host_network == Some(true) {
         return Err(ControlsNode("hostNetwork and the capability NET_RAW".to_owned()));
     }
@@ -61,7 +77,12 @@ mod tests {
     #[test]
     fn only_a_container_that_controls_its_node_is_refused() {
         let add = |names: &[&str]| json!({"securityContext": {"capabilities": {"add": names}}});
-        let host_path = json!({"volumes": [{"name": "v", "hostPath": {"path": "/etc/localtime"}}]});
+        let host_path = |path: &str| json!({"volumes": [{"name": "v", "hostPath": {"path": path}}]});
+        let claims = json!({"volumes": [
+            {"name": "v", "persistentVolumeClaim": {"claimName": "local"}},
+            {"name": "disk", "persistentVolumeClaim": {"claimName": "data"}},
+        ]});
+        let disk_claims = BTreeSet::from(["disk".to_owned()]);
         let mount = |read_only| json!({"volumeMounts": [{"name": "v", "mountPath": "/v", "readOnly": read_only}]});
         let mut propagated = add(&["MKNOD"]);
         propagated["volumeMounts"] = json!([{"name": "v", "mountPath": "/v", "mountPropagation": "HostToContainer"}]);
@@ -76,14 +97,20 @@ mod tests {
             (json!({}), add(&["ALL"]), Some("ALL")),
             (json!({"hostNetwork": true}), json!({}), None),
             (json!({"hostNetwork": true}), add(&["NET_RAW"]), Some("NET_RAW")),
-            (host_path.clone(), mount(true), None),
-            (host_path, mount(false), Some("hostPath")),
+            (host_path("/etc/localtime"), mount(true), None),
+            (host_path("/etc/localtime"), mount(false), Some("hostPath")),
+            (host_path("/"), mount(true), Some("hostPath")),
+            (host_path("/usr/share/zoneinfo/../../.."), mount(true), Some("hostPath")),
+            (host_path("/"), json!({}), None),
+            (claims.clone(), mount(true), Some("claim")),
+            (claims, json!({"volumeMounts": [{"name": "disk", "mountPath": "/v"}]}), None),
+            (json!({"volumes": [{"name": "v", "ephemeral": {}}]}), mount(false), Some("claim")),
             (json!({"volumes": [{"name": "v", "emptyDir": {}}]}), mount(false), None),
         ] {
             container["name"] = "main".into();
             pod["containers"] = json!([container]);
             let spec: PodSpec = test_support::from_value(pod.clone()).unwrap();
-            match (check(&spec, &spec.containers[0]), refused_setting) {
+            match (check(&spec, &spec.containers[0], &disk_claims), refused_setting) {
                 (Ok(()), None) => {}
                 (Err(ControlsNode(setting)), Some(expected)) if setting.contains(expected) => {}
                 (result, _) => panic!("{pod}: {result:?}"),
@@ -95,7 +122,7 @@ mod tests {
     fn a_running_container_on_the_nodes_network_must_start_again() {
         for is_on_host in [false, true] {
             let pod = PodSpec { host_network: Some(is_on_host), ..PodSpec::default() };
-            assert_eq!(check_running(&pod, &Container::default()).is_err(), is_on_host);
+            assert_eq!(check_running(&pod, &Container::default(), &BTreeSet::new()).is_err(), is_on_host);
         }
     }
 }

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Pod, ServiceAccount, Volume};
 use node_api::start_values::is_copy;
 use parking_lot::Mutex;
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,6 +29,8 @@ pub(crate) struct PodSandbox {
     /// The pause container, if the Pod shares its PID namespace.
     pub(crate) pause: PauseContainer,
     pub(crate) start_values: StartValues,
+    /// The names of the volumes whose claim is an attached disk.
+    pub(crate) disk_claims: BTreeSet<String>,
 }
 
 /// Sets up the sandbox, and tears it down again on failure.
@@ -64,7 +66,8 @@ async fn create_resources(
     write_etc_files(context, pod, &uid, pod_ip).map_err(|error| format!("cannot write the Pod's files: {error}"))?;
     let volumes = create_volumes(context, pod, pod_ip, token_cache, &sandbox.start_values);
     let (rules, volumes) = tokio::join!(install_network_rules(context, pod, pod_ip), volumes);
-    rules.and(volumes)
+    sandbox.disk_claims = rules.and(volumes)?;
+    Ok(())
 }
 
 /// Waits until Services, the Pod's host ports, its NetworkPolicies and the cluster's outbound setting are in effect.
@@ -101,23 +104,24 @@ fn write_etc_files(context: &Context, pod: &Pod, uid: &str, pod_ip: Option<Ipv4A
     )
 }
 
-/// Creates the Pod's volumes. After a sleep, it also creates the [kept volumes](kept_volume_name).
+/// Creates the Pod's volumes. After a sleep, it also creates the [kept volumes](kept_volume_name). Returns
+/// [`PodSandbox::disk_claims`].
 async fn create_volumes(
     context: &Context,
     pod: &Pod,
     pod_ip: Option<Ipv4Addr>,
     token_cache: &TokenCache,
     start_values: &StartValues,
-) -> Result<(), String> {
+) -> Result<BTreeSet<String>, String> {
     let kept_for = revision_of(pod).and(pod.metadata.name.as_deref());
     let fetched = fetch_volume_objects(context, pod, kept_for).await?;
     let has_copies = kept_for.is_some() && fetched.json.values().any(is_copy);
-    write_volumes(context, pod, pod_ip, token_cache, &fetched, has_copies).await?;
+    let disk_claims = write_volumes(context, pod, pod_ip, token_cache, &fetched, has_copies).await?;
     start_values.record_volumes(&fetched);
     if has_copies {
         start_values.record_kept_volumes(&fetched);
     }
-    Ok(())
+    Ok(disk_claims)
 }
 
 /// Updates the files of the Pod's volumes.
@@ -145,6 +149,7 @@ async fn fetch_volume_objects(
     result.map_err(|error| runtime::error_chain(&*error))
 }
 
+/// Returns the names of the volumes for which it has attached a disk.
 async fn write_volumes(
     context: &Context,
     pod: &Pod,
@@ -152,17 +157,23 @@ async fn write_volumes(
     token_cache: &TokenCache,
     references: &ReferencedObjects,
     creates_kept_volumes: bool,
-) -> Result<(), String> {
+) -> Result<BTreeSet<String>, String> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let valid_tokens = fresh_tokens(context, pod, token_cache).await?;
     let runtime_info = context.runtime_info(pod_ip);
     let mut result = Ok(());
+    let mut disk_claims = BTreeSet::new();
     for volume in pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
         let dir = context.volume_dir(uid, &volume.name);
         let content = match claims::claim_name(pod, volume) {
             // A claim is resolved only once per Pod.
             Some(_) if std::fs::symlink_metadata(&dir).is_ok() => continue,
-            Some(claim) => claims::resolve(context, pod, &claim).await.map(Content::Claimed),
+            Some(claim) => claims::resolve(context, pod, &claim).await.map(|resolved| {
+                if resolved.is_disk {
+                    disk_claims.insert(volume.name.clone());
+                }
+                Content::Claimed(resolved.backing)
+            }),
             // An image volume is pulled and mounted when a container needs it.
             None if volume.image.is_some() => continue,
             None => volumes::volume_content(pod, volume, references, &valid_tokens, &runtime_info),
@@ -187,7 +198,7 @@ async fn write_volumes(
             write_volume(context, pod, volume, dir, content).await?;
         }
     }
-    result
+    result.map(|()| disk_claims)
 }
 
 async fn write_volume(

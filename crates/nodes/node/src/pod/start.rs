@@ -275,7 +275,7 @@ async fn build_spec(
     let outbound = context.network.as_ref().and_then(|network| network.outbound.as_ref());
     let blocks_outbound = outbound.is_some_and(|outbound| outbound.is_blocked());
     if blocks_outbound {
-        node_control::check(pod_spec, spec).map_err(|error| error.to_string())?;
+        node_control::check(pod_spec, spec, &job.sandbox.disk_claims).map_err(|error| error.to_string())?;
     }
     let uid = pod.metadata.uid.clone().unwrap_or_default();
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();

@@ -24,7 +24,7 @@ impl Worker {
             let Phase::Running { id, stopping, .. } = &mut observed.phase else { continue };
             let Some((_, container)) = find_container(&self.pod, name) else { continue };
             if self.started_unblocked.remove(name)
-                && let Err(cause) = node_control::check_running(pod_spec, &container)
+                && let Err(cause) = node_control::check_running(pod_spec, &container, &self.sandbox.disk_claims)
             {
                 self.context.recorder.warning(&self.pod, Some(name), "Killing", cause.to_string());
                 *stopping = true;
