@@ -10,6 +10,7 @@
 //! CA. The *base layer* is the set of default objects that each of them serves from memory.
 
 pub(crate) mod base;
+mod changes;
 mod compile;
 pub(crate) mod conversion;
 pub(crate) mod crd_names;

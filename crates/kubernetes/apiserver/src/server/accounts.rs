@@ -26,9 +26,9 @@ use apimachinery::status::ApiError;
 use call_meter::CallMeter;
 use controller_runtime::{CallBudget, Client, ClientError, ListOptions};
 use runtime::KeyedMutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
-use store::Txn;
+use store::{Revision, Txn};
 
 const MAX_UPDATE_ATTEMPTS: usize = 8;
 /// The `kubeconfig` subresource of a Cluster issues its certificates to the same user.
@@ -89,6 +89,12 @@ impl Accounts {
     /// Returns the user name in the owner certificates of a DID.
     pub fn owner_name(did: &str) -> &str {
         if did == OPERATOR_DID { OPERATOR_USER } else { did }
+    }
+
+    /// Removes the clusters whose objects may have changed after the store's revision `since`, and wakes none. Returns
+    /// the revision up to which the others are unchanged.
+    pub async fn retain_unchanged(&self, clusters: &mut HashSet<String>, since: u64) -> Result<u64, ApiError> {
+        Ok(self.filters.storage().retain_unchanged(clusters, Revision(since)).await?.0)
     }
 
     /// Lists all Workspaces in `root`.

@@ -114,9 +114,7 @@ impl Storage {
         };
         let slot = cache.slots.get(prefix);
         if let Some(slot) = &slot {
-            // Unlike `Store::revision`, a read reflects the writes of other processes.
-            let probe = KeyRange::key(range.start.clone());
-            let required = self.store_range(&probe, RangeOptions::default()).await?.revision;
+            let required = self.latest_revision().await?;
             let cluster = prefix.strip_prefix(kind.key_prefix()).and_then(|rest| rest.split('/').next());
             let cluster = cluster.unwrap_or_default();
             let sizes = self.object_sizes(cluster, kind).await.ok();

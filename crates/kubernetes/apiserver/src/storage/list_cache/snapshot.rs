@@ -1,6 +1,7 @@
 //! An in-memory copy of one key range at one revision.
 
 use crate::concurrency::budget::Charge;
+use crate::storage::changes::Replay;
 use crate::storage::encoding::{Object, Stored};
 use crate::storage::keys::KeyParts;
 use crate::storage::kinds::Kind;
@@ -8,18 +9,14 @@ use crate::storage::list::Item;
 use crate::storage::selection::Selection;
 use apimachinery::selector::{LabelSelector, Operator};
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
-use store::{Change, Entry, Error, KeyRange, RangeOptions, RangeResult, Revision, Store, WatchItem};
+use store::{Change, Entry, Error, KeyRange, RangeOptions, RangeResult, Revision, Store};
 
 const LOAD_BATCH_ENTRIES: usize = 512;
-/// If replaying the changes takes longer, the range is loaded again.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 /// A watch scans the transactions of the whole store. Beyond this many per cached entry, loading the range is cheaper.
 const MAX_REVISIONS_PER_ENTRY: u64 = 4;
 
@@ -91,31 +88,13 @@ impl Snapshot {
         if required.0 - self.revision.0 > MAX_REVISIONS_PER_ENTRY * self.entries.len() as u64 {
             return false;
         }
-        let replay = async {
-            let mut changes = store.watch(range, self.revision).await.ok()?;
-            while self.revision < required {
-                match changes.next().await?.ok()? {
-                    WatchItem::Changes { revision, changes } => {
-                        changes.into_iter().for_each(|change| self.apply(change));
-                        self.revision = revision;
-                        if self.exceeds_budget() {
-                            return None;
-                        }
-                    }
-                    WatchItem::Progress(revision) => {
-                        self.revision = self.revision.max(revision);
-                        if self.revision < required {
-                            // The store's watches lag behind its reads. A new watch reports progress at once, while
-                            // this one may not do so for seconds.
-                            tokio::time::sleep(Duration::from_millis(1)).await;
-                            changes = store.watch(range, self.revision).await.ok()?;
-                        }
-                    }
-                }
-            }
-            Some(())
+        let replay = Replay { range, shards: None, after: self.revision, required };
+        let apply = |revision: Revision, changes: Vec<Change>| {
+            changes.into_iter().for_each(|change| self.apply(change));
+            self.revision = revision;
+            !self.exceeds_budget()
         };
-        matches!(tokio::time::timeout(CATCH_UP_TIMEOUT, replay).await, Ok(Some(())))
+        replay.run(store, apply).await
     }
 
     /// Returns up to `limit` entries that `selection` may match or that hide an object of `base`, in key order.
