@@ -151,6 +151,13 @@ impl App {
         Ok(apps)
     }
 
+    /// The size of this value with its strings.
+    pub fn memory_bytes(&self) -> usize {
+        let optional = [&self.url, &self.failure, &self.project].into_iter().flatten();
+        let strings = [&self.cluster, &self.name, &self.image].into_iter().chain(optional);
+        size_of::<Self>() + strings.map(String::len).sum::<usize>()
+    }
+
     /// Reports the failure of a release that has worked earlier, as after a wake.
     async fn check_pods(&mut self, client: &Client, deployment: &Value) -> Result<(), Error> {
         if self.ready_replicas < self.replicas && self.failure.is_none() && self.pending_release.is_none() {

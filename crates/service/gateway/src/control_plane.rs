@@ -13,6 +13,7 @@ use api::account::{
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
 use controller_runtime::{CallBudget, Client, Transport};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,6 +76,10 @@ pub trait ControlPlane: AccountDirectory {
 
     /// Returns the transport of [`Self::owner_client`], which can upgrade a request's connection.
     fn owner_transport(&self, account: &Account, cluster: &Cluster) -> Arc<dyn Transport>;
+
+    /// Removes the logical clusters whose objects may have changed after the store's revision `since`, and wakes none.
+    /// Returns the revision up to which the others are unchanged.
+    async fn retain_unchanged(&self, clusters: &mut HashSet<String>, since: u64) -> Result<u64>;
 
     /// Returns the component that lets members use clusters.
     fn member_access(&self) -> Arc<dyn crate::MemberAccess>;

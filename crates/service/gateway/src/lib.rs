@@ -6,6 +6,7 @@
 //! requests on the Unix `socket` are the operator's, and need no credential. The gateway stores sessions in a
 //! [`vault::Vault`], and everything else through a [`ControlPlane`]. The schemas of its methods are in `lexicons/`.
 
+mod app_cache;
 mod atproto_relay;
 mod audit;
 mod auth;

@@ -3,6 +3,7 @@
 //! The gateway is the public API and web console for managing clusters. Accounts are keyed by DID, the user's permanent
 //! AT Protocol ID. Each `Leases` map counts an account's concurrent uses of something.
 
+use crate::app_cache::AppCache;
 use crate::downloads::Downloads;
 use crate::issuers::flow::PendingIssuerSignIn;
 use crate::limits::{Leases, RateLimiter};
@@ -63,6 +64,7 @@ pub(crate) struct Gateway<C: ?Sized = dyn ControlPlane> {
     /// Limits `listBidders`, which reads from many servers.
     pub(crate) bidder_search_rates: RateLimiter<Did>,
     pub(crate) downloads: Downloads,
+    pub(crate) app_cache: AppCache,
     pub(crate) calls: Leases<Did>,
     /// Calls that revoke credentials. They are counted apart from `calls`, so that other calls cannot block them.
     pub(crate) revocations: Leases<Did>,
@@ -189,6 +191,7 @@ impl<C: AccountDirectory + ?Sized> Gateway<C> {
             account_rates: RateLimiter::new(options.limits.requests_per_second),
             bidder_search_rates: RateLimiter::new(NonZeroU32::MIN),
             downloads: Downloads::new(options.download_dirs.clone()),
+            app_cache: AppCache::default(),
             calls: Leases::new(),
             revocations: Leases::new(),
             subscriptions: Leases::new(),

@@ -21,6 +21,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use serde_json::json;
 use server_base::accounts::OwnedAccounts;
 use server_base::kubeconfig;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use vault::Vault;
@@ -112,8 +113,7 @@ impl AccountDirectory for LocalControlPlane {
 
     async fn all_clusters(&self, account: &Account) -> Result<Vec<Cluster>> {
         let logical_clusters = self.usage.registry.account_clusters(&self.account_id(account).await?).await?;
-        let workspaces: std::collections::BTreeSet<_> =
-            logical_clusters.iter().map(|name| api::account::workspace_of(name)).collect();
+        let workspaces: BTreeSet<_> = logical_clusters.iter().map(|name| api::account::workspace_of(name)).collect();
         let (client, mut clusters) = (self.workspace_client(account), Vec::new());
         for workspace in workspaces {
             clusters.extend(client.cluster(workspace).list::<Cluster>("", &Default::default()).await?);
@@ -177,6 +177,10 @@ impl ControlPlane for LocalControlPlane {
 
     fn owner_transport(&self, account: &Account, cluster: &Cluster) -> Arc<dyn Transport> {
         Arc::new(self.accounts.owner_transport(logical_cluster(cluster), account.did.as_str()))
+    }
+
+    async fn retain_unchanged(&self, clusters: &mut HashSet<String>, since: u64) -> Result<u64> {
+        Ok(self.accounts.retain_unchanged(clusters, since).await?)
     }
 
     fn member_access(&self) -> Arc<dyn MemberAccess> {

@@ -2,10 +2,11 @@
 
 use super::Call;
 use crate::Result;
+use crate::app_cache::Listing;
 use crate::auth::Caller;
-use crate::cluster::{ClusterName, Phase, check_ready};
+use crate::cluster::{ClusterName, Phase};
 use api::Cluster;
-use deploy::{App, AppDetails, AppList, LogQuery, Rollback};
+use deploy::{AppDetails, AppList, LogQuery, Rollback};
 use futures_util::{StreamExt, stream};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -37,14 +38,15 @@ pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
     struct Filter {
         cluster: Option<ClusterName>,
     }
-    let mut clusters = match input.parse::<Filter>()?.cluster {
-        Some(name) => vec![caller.cluster(&name).await?],
+    let filter: Filter = input.parse()?;
+    let mut clusters = match &filter.cluster {
+        Some(name) => vec![caller.cluster(name).await?],
         None => caller.clusters().await?,
     };
     clusters.retain(|cluster| Phase::of(cluster) != Phase::Draining);
-    let caller = &caller;
+    let listing = &Listing::start(&caller, &clusters).await?;
     let read = |cluster: Cluster| async move {
-        let apps = apps_of(caller, &cluster).await;
+        let apps = listing.apps_of(&cluster).await;
         (cluster, apps)
     };
     let mut reads = stream::iter(clusters).map(read).buffered(CONCURRENT_CLUSTERS);
@@ -56,12 +58,10 @@ pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
         reservation.add_bytes(2 * image_bytes as u64).await?;
         list.add(&cluster, apps);
     }
+    if filter.cluster.is_none() {
+        listing.save();
+    }
     Ok(json!(list))
-}
-
-async fn apps_of(caller: &Caller, cluster: &Cluster) -> Result<Vec<App>> {
-    check_ready(cluster)?;
-    Ok(App::list(&caller.client_of(cluster), cluster).await?)
 }
 
 /// `getApp`.
