@@ -1,9 +1,6 @@
 //! Decides whether a client or a server is too old for the other.
 //!
 //! A client states its version in `User-Agent`, and a gateway in [`HEADER`]. A difference alone is never an error.
-//!
-//! Two releases report 0.1.4. The first has no private clusters: it ignores the request for one, and would serve the cluster
-//! publicly. A client therefore probes a server for private clusters unless it states a later version.
 
 use crate::wire_messages::is_unknown_to_gateway;
 use atproto::xrpc;
@@ -12,14 +9,15 @@ use std::fmt;
 
 /// The response header with the version of the replica that served the request.
 pub const HEADER: &str = "socialweb-version";
-/// The query that a gateway has only if it has private clusters. Every token and member may call it, and it reaches the
-/// replica that serves the selected account.
+/// The query with which a client learns a gateway's version before it writes. Every token and member may call it, and
+/// it reaches the replica that serves the selected account.
 pub const PROBE_QUERY: &str = "getAccessPolicy";
 
-/// The version of the oldest supported client and server.
+/// The version of the oldest client that a gateway serves, and of the oldest server for the `admin` commands.
 const OLDEST_SUPPORTED: Version = Version([0, 1, 4]);
-/// The first version that has private URLs, keeps the volumes of images, and refuses to replace another app.
-const OLDEST_FOR_DEPLOY: Version = Version([0, 2, 0]);
+/// The version of the oldest gateway that the client uses. A gateway ignores unknown input fields, so an older one would
+/// omit protections, or act on other clusters than the selected ones.
+const OLDEST_GATEWAY: Version = Version([0, 2, 0]);
 /// Both `socialweb` and `socialweb-computer` send it.
 const USER_AGENT_PREFIX: &str = "socialweb-computer/";
 
@@ -49,14 +47,15 @@ impl fmt::Display for Version {
     }
 }
 
-/// Whether only a probe can show that a server which states this version is supported.
+/// Whether only a probe can show that the `admin` commands support a server which states this version. Two releases
+/// report 0.1.4, and the first has no private clusters.
 pub fn needs_probe(stated: Option<Version>) -> bool {
     stated.is_none_or(|version| version <= OLDEST_SUPPORTED)
 }
 
-/// Whether a gateway that states this version has the protections of `deploy`. An older one would ignore them.
-pub fn supports_deploy(stated: Option<Version>) -> bool {
-    stated.is_some_and(|version| version >= OLDEST_FOR_DEPLOY)
+/// Whether the client may use a gateway that states this version.
+pub fn is_supported_gateway(stated: Option<Version>) -> bool {
+    stated.is_some_and(|version| version >= OLDEST_GATEWAY)
 }
 
 /// Returns the message for a gateway or a local server that is too old for this client.
@@ -113,6 +112,14 @@ mod tests {
         }
         for stated in ["0.1.4", "0.1.3", "", "1.0", "1.0.0.0", "1.0.x", "99999999999.0.0"] {
             assert!(needs_probe(Version::parse(stated)), "{stated}");
+        }
+    }
+
+    #[test]
+    fn the_client_supports_its_own_gateway_and_none_before_0_2() {
+        assert!(is_supported_gateway(Some(Version::current())));
+        for (stated, expected) in [("0.2.0-rc.1", true), ("1.0.0", true), ("0.1.10", false), ("", false)] {
+            assert_eq!(is_supported_gateway(Version::parse(stated)), expected, "{stated}");
         }
     }
 

@@ -134,11 +134,10 @@ impl Connection {
             self.require_supported().await?;
         }
         let response = self.send_with_retries(self.authenticate(request)).await?;
-        if version::needs_probe(gateway_version(&response.headers)) {
-            self.require_supported().await?;
-        } else {
+        if version::is_supported_gateway(gateway_version(&response.headers)) {
             self.is_supported.store(true, Ordering::Relaxed);
         }
+        self.require_supported().await?;
         Ok(response)
     }
 
@@ -155,18 +154,18 @@ impl Connection {
             response = self.send_with_retries(request).await?;
         }
         let stated = gateway_version(&response.headers);
-        // A gateway checks the credential only after it has found the method.
-        let is_denied = matches!(response.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
-        match probe.parse_output::<Value>(&response) {
-            Ok(_) => {}
-            Err(_) if !version::needs_probe(stated) || (is_denied && stated.is_some()) => {}
-            Err(error) if error.name() == Some("MethodNotImplemented") => {
-                bail!(version::server_too_old(Version::current()))
-            }
-            Err(error) => return Err(explain_failure(error)),
+        if version::is_supported_gateway(stated) {
+            self.is_supported.store(true, Ordering::Relaxed);
+            return Ok(());
         }
-        self.is_supported.store(true, Ordering::Relaxed);
-        Ok(())
+        // An error without a version can come from a proxy. The first releases state none either, and lack the method.
+        if stated.is_none()
+            && let Err(error) = probe.parse_output::<Value>(&response)
+            && error.name() != Some("MethodNotImplemented")
+        {
+            return Err(explain_failure(error));
+        }
+        bail!(version::server_too_old(Version::current()))
     }
 
     fn authenticate(&self, request: Request) -> Request {

@@ -122,14 +122,13 @@ pub(crate) async fn update_policy(Call { caller, input }: Call) -> Result<Value>
     describe_policy(&caller).await
 }
 
-/// The policy changes no existing cluster, so the output lists those that it would have made private. By
-/// `isolatesCopies`, a client recognizes a server whose copies are private and open no connections.
+/// The policy changes no existing cluster, so the output lists those that it would have made private.
 async fn describe_policy(caller: &Caller) -> Result<Value> {
     let is_required = caller.requires_private_previews().await?;
     let mut clusters = caller.clusters().await?;
     clusters.retain(|cluster| cluster.expires_at().is_some() && !cluster.is_private());
     let public_previews: Vec<&str> = clusters.iter().map(name_of).collect();
-    Ok(json!({"privatePreviews": is_required, "publicPreviews": public_previews, "isolatesCopies": true}))
+    Ok(json!({"privatePreviews": is_required, "publicPreviews": public_previews}))
 }
 
 /// Returns the cluster of `createCluster`, with the access that the input names. Creates it if it is missing.

@@ -10,7 +10,6 @@ use http::{StatusCode, Uri, header};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -20,21 +19,22 @@ struct StubGateway {
     url: String,
     /// The short names of the methods that were called.
     calls: Arc<Mutex<Vec<String>>>,
-    has_private_clusters: Arc<AtomicBool>,
+    version: Arc<Mutex<&'static str>>,
 }
 
 impl StubGateway {
     #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
-    fn start(version: &'static str) -> Result<Self> {
-        let has_private_clusters = Arc::new(AtomicBool::new(true));
-        let setting = has_private_clusters.clone();
+    fn start() -> Result<Self> {
+        let version = Arc::new(Mutex::new(VERSION));
+        let setting = version.clone();
         let calls = Arc::<Mutex<Vec<String>>>::default();
         let recorded = calls.clone();
         let router = axum::Router::new().fallback(move |uri: Uri, _input: String| async move {
             let method = uri.path().rsplit('.').next().unwrap_or_default();
             recorded.lock().push(method.to_owned());
-            let (status, output) = stub_response(method, setting.load(Ordering::SeqCst));
-            (status, [("socialweb-version", version)], Json(output)).into_response()
+            let (status, output) = stub_response(method);
+            let stated = *setting.lock();
+            (status, [("socialweb-version", stated)], Json(output)).into_response()
         });
         let listener = block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
         let url = format!("http://{}", listener.local_addr()?);
@@ -43,7 +43,7 @@ impl StubGateway {
         });
         let cli = Cli::new(Artifacts::from_environment()?)?;
         cli.output(&format!("login first.test --gateway {url}"))?;
-        Ok(Self { cli, url, calls, has_private_clusters })
+        Ok(Self { cli, url, calls, version })
     }
 
     fn take_calls(&self) -> Vec<String> {
@@ -51,14 +51,13 @@ impl StubGateway {
     }
 }
 
-fn stub_response(method: &str, has_private_clusters: bool) -> (StatusCode, Value) {
+fn stub_response(method: &str) -> (StatusCode, Value) {
     let output = match method {
         "startDeviceLogin" => json!({
             "userCode": "a", "deviceCode": "b", "verificationUrl": "http://127.0.0.1", "expiresIn": 60, "interval": 1,
         }),
         "pollDeviceLogin" => json!({"status": "approved", "token": "c", "did": "did:web:first.test"}),
-        "getSession" | "deleteImage" => json!({}),
-        "getAccessPolicy" if has_private_clusters => json!({}),
+        "getSession" | "getAccessPolicy" | "deleteImage" => json!({}),
         _ => {
             let error = json!({"error": "MethodNotImplemented", "message": "the gateway has no such method"});
             return (StatusCode::NOT_IMPLEMENTED, error);
@@ -87,15 +86,13 @@ fn a_gateway_states_its_version_and_refuses_only_clients_that_are_too_old() -> R
 }
 
 #[test]
-fn a_client_writes_to_a_gateway_of_0_1_4_only_if_it_has_private_clusters() -> Result<()> {
-    let stub = StubGateway::start("0.1.4")?;
+fn a_client_sends_no_write_to_a_gateway_that_is_too_old() -> Result<()> {
+    let stub = StubGateway::start()?;
     stub.take_calls();
     stub.cli.output("registry remove web:1")?;
     assert_eq!(stub.take_calls(), ["getAccessPolicy", "deleteImage"]);
-    stub.cli.run("deploy web:1 --from registry --port 80")?.expect_error("the server is too old for this client")?;
-    ensure!(stub.take_calls().iter().all(|method| method.starts_with("get")));
 
-    stub.has_private_clusters.store(false, Ordering::SeqCst);
+    *stub.version.lock() = "0.1.4";
     for command in [
         "whoami",
         "registry remove web:1",
@@ -103,28 +100,24 @@ fn a_client_writes_to_a_gateway_of_0_1_4_only_if_it_has_private_clusters() -> Re
         "cluster create a --access private",
         "cluster fork a b --access private",
         "cluster import a.cluster b --access private",
-        "cluster restore a --access private",
+        "cluster restore a --account second.test",
+        "cluster purge a --account second.test",
+        "cluster backups --all",
+        "cluster fork a b --expires-after 1h",
+        "workspace kubeconfig root:other",
     ] {
         stub.cli.run(command)?.expect_error("the server is too old for this client")?;
         let calls = stub.take_calls();
-        ensure!(calls.iter().all(|method| method.starts_with("get")), "{command}: {calls:?}");
+        let is_query = |method: &String| ["getAccessPolicy", "getCluster", "getSession"].contains(&method.as_str());
+        ensure!(calls.iter().all(is_query), "{command}: {calls:?}");
     }
     Ok(())
 }
 
 #[test]
-fn a_client_creates_no_copy_on_a_gateway_that_would_not_isolate_it() -> Result<()> {
-    let stub = StubGateway::start(VERSION)?;
-    stub.take_calls();
-    stub.cli.run("cluster fork a b --expires-after 1h")?.expect_error("cannot block the outside connections")?;
-    let calls = stub.take_calls();
-    ensure!(calls.iter().all(|method| method.starts_with("get")), "{calls:?}");
-    Ok(())
-}
-
-#[test]
 fn a_client_names_the_download_of_a_newer_gateway() -> Result<()> {
-    let stub = StubGateway::start("99.0.0")?;
+    let stub = StubGateway::start()?;
+    *stub.version.lock() = "99.0.0";
     stub.cli.output("registry remove web:1")?;
     let expected = format!("too old for the gateway (99.0.0); get a newer one from {}/download", stub.url);
     stub.cli.run("token list")?.expect_error(&expected).map(drop)

@@ -98,25 +98,9 @@ impl Backend {
 
     /// Creates a cluster. Fails if it exists.
     pub(super) async fn create(&self, name: &str, spec: &ClusterSpec, access: Option<AccessMode>) -> Result<Cluster> {
-        // An older gateway accepts an existing cluster, ignores `spec`, and returns no `cluster`.
-        ensure!(self.find(name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
         let mut input = json!({"name": name, "spec": spec});
         CopyFlags::with_access(access).add_to(&mut input);
-        let output = self.procedure("createCluster", input).await?;
-        if output["cluster"].is_object() {
-            return configured_cluster(&output);
-        }
-        if *spec == ClusterSpec::default() {
-            return self.get(name).await;
-        }
-        let configured = self.patch_spec(name, json!(spec)).await;
-        if let Err(error) = &configured {
-            // Otherwise the cluster could be used without its settings, such as a restrictive market policy.
-            self.delete_if_present(name).await.with_context(|| {
-                format!("{error:#}; cluster {name:?} has default settings, and could not be deleted again")
-            })?;
-        }
-        configured
+        configured_cluster(&self.procedure("createCluster", input).await?)
     }
 
     /// Applies a JSON merge patch to a cluster's `spec`.

@@ -35,18 +35,7 @@ struct Account {
     handle: Option<String>,
 }
 
-/// An older gateway would ignore `flag`, and act on the user's own clusters.
-fn require_operator(backend: &Backend, flag: &str, is_given: bool) -> Result<()> {
-    ensure!(
-        !is_given || backend.session.login.did.is_operator(),
-        "{flag} is for the operator; run socialweb-computer on the server's host, with --local"
-    );
-    Ok(())
-}
-
 pub(super) async fn list(backend: &Backend, output: Format, options: ClusterBackupsOptions) -> Result<()> {
-    require_operator(backend, "--account", options.account.is_some())?;
-    require_operator(backend, "--all", options.all)?;
     let subject = options.account.as_ref().map(ToString::to_string);
     let mut parameters = Vec::new();
     parameters.extend(options.name.as_deref().map(|name| ("cluster", name)));
@@ -113,7 +102,6 @@ fn row(backup: &ClusterBackup, accounts: &[Account]) -> Vec<String> {
 
 pub(super) async fn purge(backend: &Backend, output: Format, options: ClusterPurgeOptions) -> Result<()> {
     let name = &options.name;
-    require_operator(backend, "--account", options.account.is_some())?;
     let input = json!({"name": name, "backup": options.backup, "subject": options.account});
     let purged = TransferClient::new(&backend.session).await?.purge_cluster(input).await?;
     ensure!(
@@ -144,8 +132,6 @@ pub(crate) async fn restore_from_backup(
     backend: &Backend,
     options: ClusterRestoreOptions,
 ) -> Result<(RestoredCluster, String)> {
-    require_operator(backend, "--account", options.account.is_some())?;
-    require_operator(backend, "--from", options.from.is_some())?;
     let subject = options.account.as_ref().map(ToString::to_string);
     // The gateway checks the cluster of another account, and waits for it.
     let is_own = subject.is_none();
@@ -214,9 +200,6 @@ pub(crate) async fn restore_from_backup(
         "sourceWorkspace": options.from,
     });
     options.copy.add_to(&mut parameters);
-    if name != source || options.copy.isolation.change().outbound == Some(api::outbound::Outbound::Block) {
-        super::isolation::check_server(backend, options.copy).await?;
-    }
     let output = client.restore_cluster(parameters).await?;
     let is_copy = name != source || output["copy"] == true;
     let replaces_cluster = exists || output["replaced"] == true;

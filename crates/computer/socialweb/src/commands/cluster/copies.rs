@@ -27,7 +27,6 @@ pub(super) async fn fork(backend: &Backend, output: Format, options: ForkOptions
     }
     // This request has better errors for a missing cluster and an ended login.
     backend.get(&options.source).await?;
-    isolation::check_server(backend, options.copy).await?;
     let client = TransferClient::new(&backend.session).await?;
     let started = Instant::now();
     let cluster = client.fork(&options.source, &options.name, options.stopped, options.copy).await?;
@@ -51,7 +50,6 @@ pub(super) async fn export(backend: &Backend, output: Format, options: ExportOpt
 pub(super) async fn import(backend: &Backend, output: Format, options: ImportOptions) -> Result<()> {
     let ImportOptions { file, name, stopped, default_settings, copy } = options;
     anyhow::ensure!(backend.find(&name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
-    isolation::check_server(backend, copy).await?;
     let client = TransferClient::new(&backend.session).await?;
     let started = Instant::now();
     let cluster = client.import(&file, &name, stopped, default_settings, copy).await;

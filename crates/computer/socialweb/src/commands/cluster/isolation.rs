@@ -1,4 +1,4 @@
-//! Changes and explains what keeps a copy from acting outside itself, and refuses a server that would not do so.
+//! Changes and explains what keeps a copy from acting outside itself.
 
 use super::backend::Backend;
 use crate::arguments::access::CopyFlags;
@@ -6,7 +6,6 @@ use crate::program::PROGRAM;
 use crate::remote::{gateway_nsid, printable};
 use anyhow::{Result, ensure};
 use api::Cluster;
-use api::outbound::Outbound;
 use atproto::xrpc::Call;
 use deploy::isolation::Change;
 use serde_json::{Value, json};
@@ -15,35 +14,8 @@ use std::time::Duration;
 /// A node reports a blocked connection within this time.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
-/// Whether the server's release makes copies private and blocks their connections.
-async fn isolates_copies(backend: &Backend) -> Result<bool> {
-    // A server that is too old has no socket.
-    if backend.session.login.is_local() {
-        return Ok(true);
-    }
-    let policy: Value = backend.session.call(&Call::query(&gateway_nsid("getAccessPolicy"))).await?;
-    Ok(policy["isolatesCopies"] == true)
-}
-
-/// Fails if the server would create a copy with fewer protections than the flags and their defaults ask for.
-pub(crate) async fn check_server(backend: &Backend, flags: CopyFlags) -> Result<()> {
-    let change = flags.isolation.change();
-    let needs_no_default =
-        flags.access.is_some() && change.suspend_cron_jobs.is_some() && change.outbound == Some(Outbound::Allow);
-    ensure!(
-        needs_no_default || isolates_copies(backend).await?,
-        "the server's release cannot block the outside connections of a copy; upgrade the server, or pass \
-         `--outbound allow --access private --cronjobs suspend`"
-    );
-    Ok(())
-}
-
 /// Applies a change to an existing cluster, and returns the updated cluster.
 pub(super) async fn update(backend: &Backend, name: &str, cluster: &Cluster, change: Change) -> Result<Cluster> {
-    ensure!(
-        isolates_copies(backend).await?,
-        "the server's release has no --outbound or --cronjobs; upgrade the server"
-    );
     ensure!(
         change.suspend_cron_jobs.is_none() || cluster.is_running(),
         "cluster {name:?} is stopped; start it with `cluster start` before you change its CronJobs"

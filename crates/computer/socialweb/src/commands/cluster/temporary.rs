@@ -25,9 +25,7 @@ pub(super) struct TemporaryCluster<'a> {
 impl TemporaryCluster<'_> {
     /// The cluster may not be Ready yet.
     pub(super) async fn create(self, backend: &Backend) -> Result<Cluster> {
-        if self.fork_of.is_some() {
-            super::isolation::check_server(backend, self.copy).await?;
-        } else {
+        if self.fork_of.is_none() {
             let has_isolation_flags = self.copy.isolation.change() != Default::default();
             ensure!(!has_isolation_flags, "--outbound and --cronjobs need --fork-of");
         }

@@ -7,7 +7,7 @@ use crate::kubeconfig::{self, Access};
 use crate::output::Format;
 use crate::paths::Paths;
 use crate::remote::{gateway_nsid, printable};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use atproto::xrpc::Call;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -19,11 +19,6 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: WorkspaceCommand
     let WorkspaceKubeconfigOptions { path, file, lifetime, target: flags } = *options;
     let backend = Backend::new(target::connect(paths, &flags, Change::None).await?);
     let login = &backend.session.login;
-    // An older gateway would ignore the path.
-    ensure!(
-        path.is_none() || login.did.is_operator(),
-        "omit the path; your kubeconfig is valid in all workspaces of your account"
-    );
     let call = Call::procedure(&gateway_nsid("getWorkspaceKubeconfig"));
     let response: Value = backend.session.call(&call.json(&json!({"ttlSeconds": lifetime, "path": path}))).await?;
     let context = path.unwrap_or_else(|| format!("workspace:{}", login.account()));

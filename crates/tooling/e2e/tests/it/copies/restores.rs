@@ -153,7 +153,7 @@ mod long {
         let listed = cli.json("cluster backups")?;
         let created_at = &listed[0]["createdAt"];
         assert_eq!(listed, json!([{"id": backup, "createdAt": created_at, "cluster": "shop", "incomplete": false}]));
-        cli.run("cluster backups --all")?.expect_error("is for the operator")?;
+        cli.run("cluster backups --all")?.expect_error("only the operator account can")?;
         cli.run("cluster restore shop --as second")?.expect_error("volume limit")?;
         cli.output("cluster delete shop --purge")?;
         cli.output("cluster restore shop")?;

@@ -11,7 +11,6 @@ use serde::Serialize;
 impl Target {
     /// Creates the cluster if it is missing, and writes the objects.
     pub(in crate::commands::deploy) async fn deploy(&self, run: Run<'_>) -> Result<Deployed> {
-        self.check_new_fork(run.cluster_settings).await?;
         let call = self.procedure_call("deployImage", &run.settings.name, &run)?;
         if run.cluster_settings.fork_of.is_some() {
             return self.backend.call_with_fork(&call).await;
@@ -35,28 +34,16 @@ impl Target {
             cluster_settings: &'a ClusterSettings,
             dry_run: bool,
         }
-        self.check_new_fork(cluster_settings).await?;
         let call =
             self.procedure_call("deployProject", &project.name, &Input { project, cluster_settings, dry_run })?;
         self.backend.call_with_fork(&call).await
     }
 
-    /// Fails if the run would create a fork on a server that cannot isolate it.
-    async fn check_new_fork(&self, settings: &ClusterSettings) -> Result<()> {
-        if settings.fork_of.is_none() {
-            return Ok(());
-        }
-        let checked = isolation::check_server(&self.backend, copy_flags(settings)).await;
-        if checked.is_err() && self.backend.find(&self.cluster).await?.is_some() {
-            return Ok(());
-        }
-        checked
-    }
-
     /// Names the protections of a fork that the run has created.
     pub(in crate::commands::deploy) fn report_new_fork(&self, settings: &ClusterSettings, is_new: bool) {
         if is_new && settings.fork_of.is_some() {
-            isolation::print_copy_note(&self.cluster, copy_flags(settings));
+            let flags = CopyFlags { access: settings.access, isolation: settings.isolation().into() };
+            isolation::print_copy_note(&self.cluster, flags);
         }
     }
 
@@ -65,8 +52,4 @@ impl Target {
         isolation::print_blocked_connections(&self.backend, &self.cluster, outcome.is_err()).await;
         outcome
     }
-}
-
-fn copy_flags(settings: &ClusterSettings) -> CopyFlags {
-    CopyFlags { access: settings.access, isolation: settings.isolation().into() }
 }
