@@ -64,8 +64,8 @@ impl std::str::FromStr for Outbound {
 /// Returns the message about blocked connections to `destinations` from the cluster `name`.
 pub fn blocked_message(name: &str, destinations: &str) -> String {
     format!(
-        "blocked a connection to {destinations}, because the cluster opens no outside connections; \
-         `cluster update {name} --outbound allow` allows them"
+        "blocked a connection to {destinations}, because the cluster opens no outside connections; allow them in its \
+         access settings (CLI: `cluster update {name} --outbound allow`)"
     )
 }
 

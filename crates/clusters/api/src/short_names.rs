@@ -74,8 +74,9 @@ impl Refusal {
             Self::Reserved => format!("{host} is reserved for the operator; choose another short name"),
             Self::InUse => format!("another cluster of this account has {host}; release it there, or choose another"),
             Self::Held => format!(
-                "{host} is kept for the cluster that had it last; to move it, run `deploy --short-name` with a role in \
-                 the whole account, or annotate this Cluster with {MOVE_ANNOTATION}=LABEL"
+                "{host} is kept for the cluster that had it last; to move it, deploy with this short name (CLI: \
+                 `deploy --short-name`) and a role in the whole account, or annotate this Cluster with \
+                 {MOVE_ANNOTATION}=LABEL"
             ),
             Self::Taken => format!("{host} belongs to another account; choose another short name"),
             Self::Limit => format!(

@@ -71,8 +71,8 @@ impl NodeSuspender for LocalSuspender {
         match self.excess_bytes(cluster).await.map_err(|error| host_error(&error))? {
             0 => Ok(saved),
             excess_bytes => Err(format!(
-                "their files exceed the account's storage limit by {} MiB; delete a volume, run `cluster purge`, or use \
-                 `--sleep-mode stop`",
+                "their files exceed the account's storage limit by {} MiB; delete a volume, purge a deleted cluster \
+                 (CLI: `cluster purge`), or use the sleep mode stop (CLI: `--sleep-mode stop`)",
                 excess_bytes.div_ceil(1 << 20)
             )),
         }

@@ -93,7 +93,8 @@ async fn of_deleted_clusters(
     let read = move || {
         let mut users = BTreeMap::new();
         for files in deleted.list(owner.as_deref())? {
-            let user = format!("the deleted cluster {} (until `cluster purge`)", files.logical_cluster());
+            let user =
+                format!("the deleted cluster {} until it is purged (CLI: `cluster purge`)", files.logical_cluster());
             for name in files.container_images()?.iter().flat_map(|image| filter(image)) {
                 users.insert(name, user.clone());
             }

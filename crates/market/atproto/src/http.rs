@@ -84,7 +84,8 @@ impl Error {
 pub enum ErrorKind {
     /// The address guard refused the destination.
     #[error(
-        "private addresses and plain HTTP are refused unless the operator allows the network with --atproto-allow-network"
+        "private addresses and plain HTTP are refused unless the operator allows the network (CLI: \
+         --atproto-allow-network)"
     )]
     Forbidden,
     /// The URL has another scheme or contains credentials.

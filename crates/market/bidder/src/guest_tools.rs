@@ -38,11 +38,12 @@ pub enum GuestToolError {
     #[error("{0} has the SHA-256 digest {1}; check the file, and correct its pin")]
     Mismatch(PathBuf, String),
     /// A request names a tool without a pin.
-    #[error("this bidder has no guest tool \"{0:.64}\"; its operator can pin one with --guest-tool")]
+    #[error("this bidder has no guest tool \"{0:.64}\"; its operator can pin one (CLI: --guest-tool)")]
     NotPinned(String),
     /// Another implementation's nested requester needs that implementation's program.
     #[error(
-        "this nested requester needs its own implementation's {CLI}; the bidder's operator can pin it with --guest-tool"
+        "this nested requester needs its own implementation's {CLI}; the bidder's operator can pin it (CLI: \
+         --guest-tool)"
     )]
     ForeignCli,
     /// The file was written after its verification.

@@ -54,7 +54,7 @@ pub(crate) struct Vms {
 }
 
 const NO_LINK_DISCOVERY: &str = "the node finds its cluster through link discovery, which this bidder lacks; its \
-                                 operator can set --link-discovery or --market-preset";
+                                 operator can enable discovery (CLI: set --link-discovery or --market-preset)";
 
 /// The software that a request asks for.
 #[derive(Debug)]
@@ -324,7 +324,8 @@ fn parse_request(vm: &Vm, allowed_relays: &[RelayUrl]) -> Result<Workload, Strin
         && ticket.relays().all(|relay| is_private(relay) && !allowed_relays.contains(relay))
     {
         return Err(format!(
-            "this bidder's VMs cannot reach the private link relay {relay}; use the same --link-relay"
+            "this bidder's VMs cannot reach the private link relay {relay}; use the same relay as the bidder (CLI: \
+             --link-relay)"
         ));
     }
     Ok(Workload::Node(link))

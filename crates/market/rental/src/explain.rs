@@ -41,8 +41,8 @@ fn no_winner(contract: &Contract) -> String {
     let quoted: Vec<_> = responses.iter().map(|(bidder, error)| format!("{bidder}: {error}")).collect();
     let needs_vouch = responses.iter().any(|(_, error)| lacks_vouch(error));
     let fix = if needs_vouch {
-        ". You and the bidder must vouch for each other, on the Market page of a gateway's console or with \
-         `socialweb-computer market vouch add`"
+        ". You and the bidder must vouch for each other, on the Market page of a gateway's console (CLI: \
+         `socialweb-computer market vouch add`)"
     } else {
         ""
     };

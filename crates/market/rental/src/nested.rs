@@ -83,7 +83,10 @@ pub(crate) fn configure(
 ) -> Result<()> {
     let (Some(ingress_relay), Some(mut servers)) = (options.ingress_relay.clone(), options.market_servers.clone())
     else {
-        return Err(invalid("a VM can rent further VMs only if it is rented through a gateway with --ingress-relay"));
+        return Err(invalid(
+            "a VM can rent further VMs only if it is rented through a gateway that has an ingress \
+                            relay (CLI: --ingress-relay)",
+        ));
     };
     if let Some(sources) = sources {
         servers.relays = sources.relays;

@@ -22,8 +22,8 @@ pub(crate) fn configure(config: &mut CloudConfig, request: &Request, default_rel
         let Tunnel { tag, port, .. } = tunnel.clone();
         let server = tunnel.relay()?.or_else(|| default_relay.cloned()).ok_or_else(|| {
             invalid(format!(
-                "the tunnel {tag} names no ingress relay and there is no default; set --ingress-relay, or use the \
-                 transport opentunnel"
+                "the tunnel {tag} names no ingress relay and there is no default; name one (CLI: set \
+                 --ingress-relay), or use the transport opentunnel"
             ))
         })?;
         file.tunnels.push(tunnels::Tunnel::new(tag, port, Some(server.to_string())));

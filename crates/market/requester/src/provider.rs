@@ -38,9 +38,10 @@ const MIN_PREFERRED_LIFETIME: SignedDuration = SignedDuration::from_hours(12);
 const ACCOUNT_INDEX: &str = "requester.account";
 
 const NO_ATPROTO_ACCOUNT: &str = "renting needs an atproto account, but the cluster's owner signs in through an \
-                                  issuer. Use `--node-provider local`, or cloud nodes";
+                                  issuer. Use local nodes (CLI: `--node-provider local`), or cloud nodes";
 const NO_OWNER: &str = "this cluster has no owner, and nodes are rented under the owner's atproto account. Create the \
-                        cluster through the gateway after `socialweb-computer login`, or use `--node-provider local`";
+                        cluster after you sign in with such an account (CLI: `socialweb-computer login`), or use \
+                        local nodes (CLI: `--node-provider local`)";
 
 const SUSPENDED: &str =
     "the operator has suspended the renting of nodes (spec.components or spec.suspend of the MarketRequester)";

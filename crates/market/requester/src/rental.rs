@@ -168,10 +168,10 @@ fn explain_denials(state: &Contract) -> Option<String> {
     let reasons =
         denials.iter().map(|error| single_line(&error.message)).reduce(|text, reason| format!("{text}; {reason}"))?;
     let fix = if denials.into_iter().any(lacks_vouch) {
-        "The owner and the bidder must vouch for each other, on the Market page of a gateway's console or with \
-         `socialweb-computer market vouch add`"
+        "The owner and the bidder must vouch for each other, on the Market page of a gateway's console (CLI: \
+         `socialweb-computer market vouch add`)"
     } else {
-        "Change the cluster's policy with `cluster update --market-policy`, or contact the bidder's operator"
+        "Change the cluster's market policy (CLI: `cluster update --market-policy`), or contact the bidder's operator"
     };
     Some(format!("the rental was not allowed: {reasons}. {fix}"))
 }
@@ -180,7 +180,7 @@ fn explain_no_bids(state: &Contract, cause: &str) -> String {
     let size = state.spec.vm.resources().unwrap_or_default();
     let excluded = match state.spec.deny_bidder_dids.len() {
         0 => String::new(),
-        count => format!(" ({count} excluded by --deny-bidder or because their nodes cannot attach volumes)"),
+        count => format!(" ({count} excluded as denied bidders, or because their nodes cannot attach volumes)"),
     };
     let architecture = state.spec.vm.architecture().unwrap_or_default();
     format!(

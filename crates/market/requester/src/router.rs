@@ -16,8 +16,9 @@ use node_api::disk::DiskAddress;
 use std::path::Path;
 use std::sync::Arc;
 
-const MARKET_DISABLED: &str = "this server does not rent nodes. Use `--node-provider local`, or ask the operator to \
-                               run `serve` with --market-relay or --market-bidder";
+const MARKET_DISABLED: &str = "this server does not rent nodes. Use local nodes (CLI: `--node-provider local`), or \
+                               ask the operator to enable renting (CLI: `serve` with --market-relay or \
+                               --market-bidder)";
 
 /// Attaches disks to machines on other hosts, which may keep running after they are released.
 #[async_trait]

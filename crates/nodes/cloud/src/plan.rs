@@ -148,7 +148,7 @@ impl Ledger {
         match all_failures.find(|failures| failures.stops_attempts()) {
             Some(Failures { count, last_reason, .. }) => Err(format!(
                 "no further cloud VM is created, because the last {count} did not join ({last_reason}). A successful \
-                 `socialweb-computer cloud check` by the operator resumes that"
+                 check by the operator resumes that (CLI: `socialweb-computer cloud check`)"
             )),
             None => Ok(()),
         }
@@ -181,12 +181,14 @@ impl Ledger {
     fn check_limits(&self, machine: &Machine, limits: Limits) -> Result<(), String> {
         let max_nodes = limits.nodes as usize;
         if self.machines.len() >= max_nodes {
-            return Err(format!("the server has reached its limit of {max_nodes} cloud node(s) (--cloud-max-nodes)"));
+            return Err(format!(
+                "the server has reached its limit of {max_nodes} cloud node(s) (CLI: --cloud-max-nodes)"
+            ));
         }
         if self.machines.len() + self.paid.len() >= max_nodes * MAX_PAID_FACTOR {
             return Err(format!(
-                "the server is still paying for {} deleted VM(s), and pays for at most {MAX_PAID_FACTOR} times \
-                 --cloud-max-nodes at once; the first paid time ends in {} s",
+                "the server is still paying for {} deleted VM(s), and pays for at most {MAX_PAID_FACTOR} times its \
+                 limit of cloud nodes at once (CLI: --cloud-max-nodes); the first paid time ends in {} s",
                 self.paid.len(),
                 self.paid.iter().map(|paid| paid.until - machine.bill.since).min().unwrap_or(0)
             ));
@@ -196,8 +198,8 @@ impl Ledger {
             && self.micros_per_hour() + price.micros_per_hour > max_micros
         {
             return Err(format!(
-                "a VM of type {} for {} {} per hour would exceed the server's limit (--cloud-max-hourly-cost). A deleted \
-                 VM counts until its paid time ends",
+                "a VM of type {} for {} {} per hour would exceed the server's cost limit (CLI: \
+                 --cloud-max-hourly-cost). A deleted VM counts until its paid time ends",
                 machine.bill.machine_type,
                 format_micros(price.micros_per_hour),
                 price.currency

@@ -134,7 +134,7 @@ impl CloudNodes {
         if offerings.is_empty() {
             return Err(Error::new(
                 ErrorKind::Rejected,
-                "it sells no machine type in this region; check --cloud-region",
+                "it sells no machine type in this region (CLI: check --cloud-region)",
             ));
         }
         offerings.sort_by_key(|offering| (offering.price.micros_per_hour, offering.size));
@@ -144,8 +144,10 @@ impl CloudNodes {
         offerings.retain(|offering| allowed.is_empty() || allowed.contains(&offering.name));
         offerings.retain(|offering| architectures.contains(&offering.architecture));
         if offerings.is_empty() {
-            let message =
-                format!("no --cloud-type is sold here with an agent's architecture. The region has {sold_names}");
+            let message = format!(
+                "no allowed machine type (CLI: --cloud-type) is sold here with an agent's architecture. The \
+                 region has {sold_names}"
+            );
             return Err(Error::new(ErrorKind::Rejected, message));
         }
         Ok(offerings)

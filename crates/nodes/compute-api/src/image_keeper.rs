@@ -34,8 +34,8 @@ pub enum KeepError {
     /// The host lacks an image, so a wake would depend on its registry.
     #[error(
         "Pod {pod} would need a registry to start again: only its node has the image {image}. Push the image to the \
-         account's registry, use `--sleep-mode suspend`, or accept the pull with the annotation \
-         {PULL_ON_WAKE_ANNOTATION}: \"true\" in the Pod template"
+         account's registry, use the sleep mode suspend (CLI: `--sleep-mode suspend`), or accept the pull with the \
+         annotation {PULL_ON_WAKE_ANNOTATION}: \"true\" in the Pod template"
     )]
     OnlyOnNode {
         /// The Pod's `namespace/name`.
@@ -69,7 +69,7 @@ pub enum KeepError {
     /// The images do not fit.
     #[error(
         "The images of the Pods exceed the account's storage limit by {excess_mib} MiB. Delete a volume or an image, \
-         run `cluster purge`, or use smaller images"
+         purge a deleted cluster (CLI: `cluster purge`), or use smaller images"
     )]
     StorageLimit {
         /// The space that is missing.

@@ -119,7 +119,7 @@ impl ProvisionOptions {
         let offered: Vec<_> = offered.iter().map(|architecture| architecture.as_str()).collect();
         Err(ProvisionError::Declined(format!(
             "the node must be {requested}, but this provider has only {} machines; change the Pod's node selector, or \
-             the cluster's --node-provider",
+             the cluster's node provider (CLI: `cluster update --node-provider`)",
             offered.join(" and ")
         )))
     }

@@ -78,8 +78,8 @@ impl Manifest {
             }
             Header { version: None, hypervisor: Some(hypervisor) } => {
                 return invalid(format!(
-                    "it is for the hypervisor {hypervisor:?} of another implementation; this host boots images from \
-                     `socialweb-computer bidder image build`"
+                    "it is for the hypervisor {hypervisor:?} of another implementation; this host boots only images \
+                     of its own builder (CLI: `socialweb-computer bidder image build`)"
                 ));
             }
             _ => {}

@@ -47,10 +47,10 @@ const PULL_SECRET_HINT: &str =
     "it cannot mount the host's images, so it needs an image pull secret with a registry token";
 const CANNOT_MOUNT_REFUSAL: &str = "the kernel of this node lacks NBD or EROFS to mount the image";
 const INTERNAL_PORT_REFUSAL: &str = "the host of the account's registry has no port; remove it from the image's name";
-const PULL_SCOPE_REFUSAL: &str = "the token that has created this test cluster may not pull the image; use `cluster load`, \
-                                  or a token with --allow push";
+const PULL_SCOPE_REFUSAL: &str = "the token that has created this test cluster may not pull the image; load it into \
+                                  the cluster (CLI: `cluster load`), or use a token that may push (CLI: --allow push)";
 const STORAGE_LIMIT_HINT: &str = "the account's storage limit has no room for it either; delete a volume or an image, \
-                                  or run `cluster purge`";
+                                  or purge a deleted cluster (CLI: `cluster purge`)";
 
 /// The [`NodeService`] for [`oci::protocol::SERVICE`].
 pub struct ImageService {

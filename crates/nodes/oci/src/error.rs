@@ -86,7 +86,7 @@ pub enum Error {
         found: Digest,
     },
     /// A registry, redirect or token service has an address that the host must not connect to.
-    #[error("{host} is not a public address; the operator can allow it with `serve --allow-registry {host}`")]
+    #[error("{host} is not a public address; the operator can allow it (CLI: `serve --allow-registry {host}`)")]
     Forbidden {
         /// `host` or `host:port`.
         host: String,
@@ -94,7 +94,7 @@ pub enum Error {
     /// A proxy would resolve a name whose address the host cannot check.
     #[error(
         "the server cannot resolve {host} to check its address; if only its proxy can, the operator can trust the \
-         registry with `serve --allow-registry {registry}`"
+         registry (CLI: `serve --allow-registry {registry}`)"
     )]
     Unresolved {
         /// The registry, token service or blob store.
@@ -103,7 +103,7 @@ pub enum Error {
         registry: String,
     },
     /// The host's cache is too small for this image and those in use.
-    #[error("the image does not fit in the host's cache of {limit_mib} MiB (`serve --image-cache-size`)")]
+    #[error("the image does not fit in the host's cache of {limit_mib} MiB (CLI: `serve --image-cache-size`)")]
     CacheFull {
         /// Size of the cache.
         limit_mib: u64,

@@ -180,7 +180,8 @@ fn file_error(handle: &str, error: &io::Error) -> ApiError {
             404,
             "NotFound",
             format!(
-                "this cluster has no volume {handle:?}; check the volumeHandle, or ask the operator to run `doctor`"
+                "this cluster has no volume {handle:?}; check the volumeHandle, or ask the operator to check the \
+                 server (CLI: `doctor`)"
             ),
         );
     }

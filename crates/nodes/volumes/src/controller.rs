@@ -39,8 +39,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a cluster is planned again while it waits for a change that no watch reports: the end of its account's
 /// [other charges](has_other_charges), free space on the host's disk, or the return of a missing image.
 const STORAGE_POLL_INTERVAL: Duration = Duration::from_secs(30);
-const MISSING_MESSAGE: &str = "The host has no image with the volumeHandle of this claim's volume. Ask the operator to run \
-                               `doctor`, or restore the cluster from a backup.";
+const MISSING_MESSAGE: &str = "The host has no image with the volumeHandle of this claim's volume. Ask the operator \
+                               to check the server (CLI: `doctor`), or restore the cluster from a backup.";
 
 /// Maps a cluster's ID to its storage limit in bytes, if it sets one.
 #[derive(Clone, Default)]

@@ -162,7 +162,7 @@ impl Status {
             if cluster.is_asleep() {
                 let cluster = crate::name_of(cluster);
                 status.warning =
-                    Some(format!("the output is unavailable until `cluster wake {cluster}` wakes the cluster"));
+                    Some(format!("the output is unavailable until the cluster wakes (CLI: `cluster wake {cluster}`)"));
                 return Ok(Some(status));
             }
             match client.get_text(&format!("{}&limitBytes={MAX_OUTPUT_BYTES}", log_path(pod))).await {
@@ -184,8 +184,11 @@ impl Status {
         self.output = log.get(offset..end).unwrap_or_default().to_owned();
         if log.len() >= MAX_OUTPUT_BYTES {
             let limit = MAX_OUTPUT_BYTES >> 20;
-            self.warning =
-                Some(format!("the output is cut after {limit} MiB; `kubectl logs job/{}` has its end", self.id));
+            self.warning = Some(format!(
+                "the output is cut after {limit} MiB; its Pod's log has the end (CLI: `kubectl logs \
+                              job/{}`)",
+                self.id
+            ));
         }
     }
 

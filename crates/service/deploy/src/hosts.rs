@@ -107,8 +107,8 @@ pub(crate) fn explain_unserved(cluster: &Cluster, host: &str) -> Option<String> 
         // A copy serves the hosts of its source below its own subdomain.
         None if cluster.is_copy() => None,
         None => Some(format!(
-            "{host} is not served yet: point it at the server, and ask the operator to run `admin ingress grant {host} \
-             --cluster {logical_cluster}`"
+            "{host} is not served yet: point it at the server, and ask the operator to grant it to the cluster \
+             {logical_cluster} (CLI: `admin ingress grant {host} --cluster {logical_cluster}`)"
         )),
     }
 }

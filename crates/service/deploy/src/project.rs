@@ -215,7 +215,7 @@ async fn submit(client: &Client, update: &Update<'_>, run: Option<&ProjectRun>, 
         && trial.project.is_some()
         && trial.deployed_at.parse().is_ok_and(|time: Timestamp| time > now)
     {
-        return Err(Error::Conflict("another run has replaced this one; `app list` shows its state".to_owned()));
+        return Err(Error::Conflict("another run has replaced this one (CLI: `app list` shows its state)".to_owned()));
     }
     let mut draft = update.draft();
     if let Some(draft) = &mut draft {

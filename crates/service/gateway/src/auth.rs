@@ -18,7 +18,7 @@ use crate::members::{Member, selection};
 use crate::permissions::Permissions;
 use crate::service::Gateway;
 use crate::sessions::{Session, SessionKind, TOKEN_PREFIX, api_tokens};
-use crate::{Account, Error, ErrorKind, Result, socket};
+use crate::{Account, CliHint as _, Error, ErrorKind, Result, socket};
 use api::Workspace;
 use api::account::{Denial, workspace_name};
 use atproto::{Did, ResolveError, service_auth};
@@ -310,7 +310,8 @@ pub(crate) async fn authorize(
         && (!session.is_some_and(Session::is_sign_in) || !gateway.is_operator(did, handle).await)
     {
         return Err(ErrorKind::Forbidden
-            .with("this method needs the session of an operator; the server names them with --operator-account"));
+            .with("this method needs the session of an operator")
+            .with_cli_hint("; the server names them with --operator-account"));
     }
     Ok(account)
 }

@@ -9,7 +9,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The input does not start like an archive.
-    #[error("this is not an archive that `cluster export` or `admin backup` wrote")]
+    #[error("this is not an archive of a cluster or a server (CLI: `cluster export` and `admin backup` write them)")]
     NotAnArchive,
     /// The archive has a newer format.
     #[error("the archive has format version {0}, which needs a newer release")]

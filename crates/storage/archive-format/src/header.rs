@@ -21,7 +21,10 @@ impl Kind {
         match self {
             kind if kind == expected => Ok(()),
             Kind::Cluster => Err(Error::WrongKind("this is an export of one cluster; use `cluster import`")),
-            Kind::Server => Err(Error::WrongKind("this is a backup of a whole server; use `admin restore`")),
+            Kind::Server => Err(Error::WrongKind(
+                "this is a backup of a whole server, not an export of one cluster \
+                                                  (CLI: use `admin restore`)",
+            )),
         }
     }
 }

@@ -28,7 +28,10 @@ pub enum Error {
     #[error("{}", FormatError::Aborted(.0.clone()))]
     Aborted(String),
     /// None of the given keys has this ID.
-    #[error("the backup is encrypted with the key {0}; pass a key file that contains it with --encryption-key-file")]
+    #[error(
+        "the backup is encrypted with the key {0}; the server needs a key file that contains it (CLI: \
+             --encryption-key-file)"
+    )]
     MissingKey(String),
     /// The volumes exceed a limit.
     #[error("{0}")]
@@ -56,7 +59,7 @@ pub enum Error {
     #[error("{0}")]
     Repository(String),
     /// The repository has no backup with this ID, or it has expired.
-    #[error("the repository has no backup `{0}`; `admin backup list` shows its backups")]
+    #[error("the repository has no backup `{0}` (CLI: `admin backup list` shows its backups)")]
     NoSuchBackup(String),
     /// The continuous backup has no state of this time, for this reason.
     #[error("{0}; choose another time, or pass the ID of a moment or a backup")]

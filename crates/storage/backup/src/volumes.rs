@@ -88,14 +88,14 @@ impl Limits {
             format!("a cluster can have at most {} volumes", self.volumes)
         } else if let Some(left) = self.account_bytes.filter(|left| bytes > *left) {
             format!(
-                "the volumes need at least {needed} MiB, but the account's volume limit leaves {} MiB; delete a volume, \
-                 erase a deleted cluster with `cluster purge`, or ask the operator to raise the limit",
+                "the volumes need at least {needed} MiB, but the account's volume limit leaves {} MiB; delete a \
+                 volume, purge a deleted cluster (CLI: `cluster purge`), or ask the operator to raise the limit",
                 left >> 20
             )
         } else if bytes > self.cluster_bytes {
             format!(
-                "the volumes need at least {needed} MiB, but the storage limit of a cluster is {} MiB; the operator can \
-                 raise it with `serve --max-cluster-storage`",
+                "the volumes need at least {needed} MiB, but the storage limit of a cluster is {} MiB; the operator \
+                 can raise it (CLI: `serve --max-cluster-storage`)",
                 self.cluster_bytes >> 20
             )
         } else {

@@ -206,7 +206,7 @@ fn why_unmovable(pod: &Pod) -> Option<&'static str> {
     if controller_of(&pod.metadata).is_none() {
         Some("the Pod has no controller that replaces it; create it again to get a larger node")
     } else if is_daemon(pod) {
-        Some("new nodes will be larger; `kubectl drain` replaces this one")
+        Some("new nodes will be larger; drain this one to replace it (CLI: `kubectl drain`)")
     } else if is_finished(pod) || never_restarts {
         Some("its next Pod gets a larger node, if one can start")
     } else if !may_be_disrupted(pod) || custom_scheduler(pod).is_some() {

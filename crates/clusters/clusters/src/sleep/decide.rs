@@ -160,7 +160,8 @@ impl Input<'_> {
 
     fn asleep(&self, status: SleepStatus) -> Decision {
         let state = if self.snapshot.mode == SleepMode::Suspend { "suspended" } else { "stopped" };
-        let mut message = format!("the Pods are {state} until a request, a workload change or `cluster wake`");
+        let mut message =
+            format!("the Pods are {state} until a request, a workload change or a manual wake (CLI: `cluster wake`)");
         let scheduled_wake = self.scheduled_wake(&status);
         if let Some(time) = scheduled_wake {
             message.push_str(&format!(". The next scheduled wake is at {time:.0}"));

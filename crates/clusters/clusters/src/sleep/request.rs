@@ -38,7 +38,7 @@ pub(super) fn recent_failure(cluster: &Cluster) -> Option<&str> {
 /// Returns whether the cluster may sleep now. If not, explains that in its status.
 pub(super) fn review(cluster: &mut Cluster, blocker: Option<&str>, has_open_traffic: bool) -> bool {
     cluster.status.conditions.retain(|condition| condition.type_ != SLEEP_REFUSED);
-    let open_traffic = "A request, a LoadBalancer connection, or a stream such as `kubectl logs -f` is open";
+    let open_traffic = "A request, a LoadBalancer connection, or a stream such as a followed log is open";
     let (reason, message) = match blocker {
         Some(blocker) => (api::sleep::KEPT_AWAKE, blocker),
         None if has_open_traffic => ("Active", open_traffic),

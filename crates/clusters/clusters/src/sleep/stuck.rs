@@ -78,7 +78,8 @@ impl Stuck {
     /// Explains why a Pod is not ready, if its status is incomplete or outdated. All members see the text.
     pub(super) fn delay_of(&self, pod: &Pod) -> Option<Delay> {
         if self.has_pod(pod) {
-            let message = "its Pod cannot start; `kubectl describe pod` shows the cause".to_owned();
+            let message =
+                "its Pod cannot start; the Pod's Events show the cause (CLI: `kubectl describe pod`)".to_owned();
             let has_reason = pods::reports_missing_reference(pod)
                 || pods::image_failure(pod).is_some()
                 || pods::configuration_failure(pod).is_some();

@@ -13,8 +13,8 @@ use std::path::Path;
 use std::sync::Arc;
 use store::Store;
 
-const CLOUD_DISABLED: &str =
-    "this server has no cloud account. Choose another --node-provider, or ask the operator to run `serve` with --cloud";
+const CLOUD_DISABLED: &str = "this server has no cloud account. Choose another node provider \
+    (CLI: `cluster update --node-provider`), or ask the operator to add an account (CLI: `serve` with --cloud)";
 
 /// A machine is a cloud VM if the cloud's provider has a record of it.
 pub(crate) struct CloudRouter<Others> {
@@ -78,7 +78,8 @@ impl<Others: NodeProvider> NodeProvider for CloudRouter<Others> {
         if self.cloud.is_none() {
             let is_cloud_vm = cloud::has_record(&*self.store, id).await.map_err(|error| error.to_string())?;
             if is_cloud_vm {
-                return Err("cannot delete a cloud VM, because the server runs without --cloud".to_owned());
+                return Err("cannot delete a cloud VM, because the server has no cloud account (CLI: `serve --cloud`)"
+                    .to_owned());
             }
         }
         Ok(())

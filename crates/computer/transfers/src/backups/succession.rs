@@ -70,7 +70,9 @@ impl ReplacementGuard {
         let Some(succession) = &self.0 else { return Ok(()) };
         succession.first_check.get_or_init(|| async { drop(succession.refresh_in_time().await) }).await;
         match succession.successor().await? {
-            Some(_) => Err("a restored server has replaced this one; its operator must run `doctor`".into()),
+            Some(_) => {
+                Err("a restored server has replaced this one; its operator must check it (CLI: `doctor`)".into())
+            }
             None => Ok(()),
         }
     }

@@ -135,7 +135,9 @@ impl Endpoints {
             let (namespace, name) = (meta::field(pod, "namespace"), meta::field(pod, "name"));
             let current = self.registry.get(cluster, &core("pods"), Some(namespace), name).await?;
             if current.is_none_or(|current| meta::field(&current, "uid") != meta::field(pod, "uid")) {
-                let message = format!("pod {name:?} was deleted while its cluster woke; `kubectl events` shows why");
+                let message = format!(
+                    "pod {name:?} was deleted while its cluster woke; its Events show why (CLI: `kubectl events`)"
+                );
                 return Err(ApiError::new(404, "NotFound", message));
             }
         }

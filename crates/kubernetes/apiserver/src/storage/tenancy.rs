@@ -80,11 +80,11 @@ pub(crate) enum Key<'a> {
     StorageSizes { account: &'a str },
 }
 
-const STOPPED_MESSAGE: &str = "the cluster is stopped; start it with `cluster start`";
+const STOPPED_MESSAGE: &str = "the cluster is stopped; start it (CLI: `cluster start`)";
 
 /// Explains an error or a missing Pod in a sleeping cluster.
 pub(crate) const ASLEEP_MESSAGE: &str =
-    "the cluster is asleep, so its Pods are not running; wake it with `cluster wake NAME`";
+    "the cluster is asleep, so its Pods are not running; wake it (CLI: `cluster wake NAME`)";
 
 impl<'a> Key<'a> {
     /// The key that resolves the Workspace `name` in the logical cluster `parent`.

@@ -77,7 +77,10 @@ impl Requirements {
             PublicIssuer::Direct => return Ok(()),
             PublicIssuer::BehindRelay(status) if *status.borrow() == ingress_relay::Status::Registered => return Ok(()),
             PublicIssuer::BehindRelay(_) => "is not connected to its ingress relay",
-            PublicIssuer::None => "has no public URL; its operator can set --ingress-relay or --public-url",
+            PublicIssuer::None => {
+                "has no public URL; its operator can give it one (CLI: set --ingress-relay or \
+                                   --public-url)"
+            }
         };
         Err(format!("the VM needs a token issuer that is reachable over HTTPS {purpose}, and this bidder {cause}"))
     }

@@ -24,7 +24,10 @@ pub trait PortReservations: Debug + Send + Sync + 'static {
 pub(super) enum AssignError {
     #[error("only TCP is supported")]
     NotTcp,
-    #[error("the cluster is private; use `kubectl port-forward`, or ask its admin to open its LoadBalancers")]
+    #[error(
+        "the cluster is private; forward a port (CLI: `kubectl port-forward`), or ask its admin to open its \
+             LoadBalancers"
+    )]
     Private,
     #[error(
         "{0} asks for an internal load balancer; reach the Service by its name, or remove that to publish it to everyone"
@@ -32,7 +35,7 @@ pub(super) enum AssignError {
     Internal(String),
     #[error("the limit of {0} LoadBalancer port(s) is reached; delete a Service, or use an Ingress")]
     LimitReached(usize),
-    #[error("the server has no free port; ask the operator to extend --load-balancer-ports")]
+    #[error("the server has no free port; ask the operator to add ports (CLI: `serve --load-balancer-ports`)")]
     Exhausted,
     #[error("the server cannot listen on port {0}: {1}")]
     Bind(u16, String),

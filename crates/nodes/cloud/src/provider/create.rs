@@ -22,8 +22,9 @@ const MAX_ATTEMPTS: usize = 4;
 /// The agent requires an audience, which only a bidder uses.
 const UNUSED_AUDIENCE: &str = "api://cloud";
 
-const NOT_ALLOWED: &str = "this account may not use the server's cloud. Choose another --node-provider, or ask the \
-                           operator to pass --cloud-account";
+const NOT_ALLOWED: &str = "this account may not use the server's cloud. Choose another node provider (CLI: `cluster \
+                           update --node-provider`), or ask the operator to allow the account (CLI: `serve \
+                           --cloud-account`)";
 const NO_RELAY: &str = "the server is not connected to its link relay, so a cloud node could not join";
 
 pub(super) fn failed(error: impl std::fmt::Display) -> ProvisionError {
@@ -55,7 +56,7 @@ impl CloudNodes {
         let disk_mib = options.disk_mib.unwrap_or(0);
         let size = NodeSize { cpus: request.cpus, memory_mib: request.memory_mib, disk_mib };
         let mut fitting = plan::fitting(&offerings, size, architecture);
-        let mut advice = "lower the cluster's --cpus, --memory or --disk".to_owned();
+        let mut advice = "lower the cluster's node size (CLI: --cpus, --memory or --disk)".to_owned();
         let is_operators = account_of(&request.cluster).is_none();
         if let Some(limit) = options.size_limit {
             // The operator's clusters may exceed the limit, but not as a fallback.
@@ -119,10 +120,13 @@ impl CloudNodes {
         if let Some(refusal) = ledger.refusal.as_ref().filter(|refusal| refusal.error.kind == ErrorKind::SoldOut) {
             text.push_str(&format!(" ({})", refusal.error.message));
         }
-        text.push_str(". Pass another --cloud-region");
+        text.push_str(". The operator can choose another region (CLI: --cloud-region)");
         if let Some(Offering { name, price, .. }) = next_type {
             let amount = format_micros(price.micros_per_hour);
-            text.push_str(&format!(", or --cloud-type {name} for {amount} {} per hour", price.currency));
+            text.push_str(&format!(
+                ", or the type {name} for {amount} {} per hour (CLI: --cloud-type)",
+                price.currency
+            ));
         }
         text
     }

@@ -203,7 +203,7 @@ async fn a_sold_out_type_is_replaced_by_the_next_cheapest() {
         let error = running.provision(&request("second"), &Default::default()).await.unwrap_err();
         let message = error.to_string();
         assert!(message.contains("are sold out: small, medium ("), "{driver:?}: {error}");
-        assert!(message.contains("or --cloud-type large for 4"), "{driver:?}: {error}");
+        assert!(message.contains("or the type large for 4"), "{driver:?}: {error}");
         assert_eq!(running.list().await.unwrap(), [request("first").id]);
     }
 }

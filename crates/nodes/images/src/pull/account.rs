@@ -146,7 +146,7 @@ fn check_platform(mut configuration: File, expected: Architecture) -> Result<(),
         return Ok(());
     }
     Err(Error::Malformed(format!(
-        "it was built for {architecture:.32}, but the node is {expected}; build it with `--platform \
-         linux/{expected}`"
+        "it was built for {architecture:.32}, but the node is {expected}; build it for linux/{expected} (CLI: `docker \
+         build --platform linux/{expected}`)"
     )))
 }

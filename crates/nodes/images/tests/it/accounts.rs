@@ -179,7 +179,11 @@ async fn an_account_starts_its_image_while_another_fills_the_cache() {
     assert_eq!((host.files("cache", ".erofs").len(), stored_bytes(directory.join("alice"))), (1, 0));
     assert_eq!(host.attach("web-alice", &pulled).await, None);
 
-    assert_fails(push_and_pull("bob", "c").await, "cache of 3 MiB (`serve --image-cache-size`), and the account's");
+    assert_fails(
+        push_and_pull("bob", "c").await,
+        "cache of 3 MiB (CLI: `serve --image-cache-size`), and the \
+                                                   account's",
+    );
     overflow.remove_unused(Duration::ZERO).unwrap();
     assert_eq!(host.attach("web-bob", &pulled).await.as_ref(), Some(&image));
 

@@ -150,8 +150,11 @@ impl ImageManager {
             settings,
         ))?;
         store.pull(&reference, &pull.credentials, warn).await.map_err(|error| {
-            let hint =
-                if error.is_disk_full() { "; the node's disk is full, raise the cluster's `--disk`" } else { "" };
+            let hint = if error.is_disk_full() {
+                "; the node's disk is full, raise the cluster's disk size (CLI: `--disk`)"
+            } else {
+                ""
+            };
             let cause = format!("{}{hint}{}", error_chain(&error), reason.unwrap_or_default());
             let error =
                 if error.is_registry_unavailable() { PullError::Temporary(cause) } else { PullError::Other(cause) };

@@ -18,11 +18,11 @@ const BASE64: GeneralPurpose =
 /// Why a pull secret gives no credential. No message quotes the secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidSecret {
-    #[error("it has no key .dockerconfigjson; create it with `kubectl create secret docker-registry`")]
+    #[error("it has no key .dockerconfigjson; create it again (CLI: `kubectl create secret docker-registry`)")]
     MissingKey,
     #[error("its {0} is not valid JSON")]
     NotJson(&'static str),
-    #[error("its {0} lists no registries; create it with `kubectl create secret docker-registry`")]
+    #[error("its {0} lists no registries; create it again (CLI: `kubectl create secret docker-registry`)")]
     NoRegistries(&'static str),
     #[error("the `auth` for this registry is not USER:PASSWORD in base64")]
     InvalidAuth,

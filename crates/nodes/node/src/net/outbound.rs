@@ -37,8 +37,8 @@ pub(crate) async fn connect(target: impl ToSocketAddrs) -> io::Result<TcpStream>
     {
         addresses.retain(|address| rules::is_inside(&outbound.config, address.ip()));
         if addresses.is_empty() {
-            let message =
-                "the cluster opens no outside connections; `cluster update NAME --outbound allow` allows them";
+            let message = "the cluster opens no outside connections; allow them in its access settings \
+                           (CLI: `cluster update NAME --outbound allow`)";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
         }
     }

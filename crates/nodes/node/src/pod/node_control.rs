@@ -12,8 +12,8 @@ const TIME_ZONE_PATHS: [&str; 3] = ["/etc/localtime", "/etc/timezone", "/usr/sha
 /// A setting with which a container controls its node.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster opens no outside connections, and a container with {0} could open them; \
-     `cluster update NAME --outbound allow` lets it start"
+    "the cluster opens no outside connections, and a container with {0} could open them; to start it, allow them in \
+     the cluster's access settings (CLI: `cluster update NAME --outbound allow`)"
 )]
 pub(super) struct ControlsNode(String);
 

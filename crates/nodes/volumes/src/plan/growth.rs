@@ -22,9 +22,9 @@ const LAST_STEP_BYTES: u64 = 64 << 20;
 const MIN_STEP_BYTES: u64 = 4 << 20;
 
 const FIXED_SIZE: &str = "its size is fixed; delete files, deploy with a larger size, or raise its claim's request";
-const ACCOUNT_LIMIT: &str = "the account is at its volume limit; delete a volume or an image, erase a deleted cluster \
-                             with `cluster purge`, or ask the operator to raise the limit";
-const CLUSTER_LIMIT: &str = "the cluster is at its storage limit; raise it with `cluster update --storage-limit` (at \
+const ACCOUNT_LIMIT: &str = "the account is at its volume limit; delete a volume or an image, purge a deleted cluster \
+                             (CLI: `cluster purge`), or ask the operator to raise the limit";
+const CLUSTER_LIMIT: &str = "the cluster is at its storage limit; raise it (CLI: `cluster update --storage-limit`, at \
                              most `serve --max-cluster-storage`)";
 const HOST_DISK: &str = "the host's disk has no room; its operator must free space";
 

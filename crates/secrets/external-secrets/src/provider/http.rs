@@ -99,7 +99,8 @@ async fn allowed_addresses(server: &Url, options: &Options) -> Result<Vec<Socket
     let allowed: Vec<_> = allowed_ips.map(|ip| SocketAddr::new(ip, port)).collect();
     if allowed.is_empty() {
         return Err(Failure::provider(format!(
-            "{host} is not a public address; the operator can allow its network with --secret-store-allow-network"
+            "{host} is not a public address; the operator can allow its network (CLI: `serve \
+             --secret-store-allow-network`)"
         )));
     }
     Ok(allowed)

@@ -24,7 +24,7 @@ use serde_json::{Map, Value, json};
 
 const MAX_NUMBER: u32 = i32::MAX.cast_unsigned();
 const NO_CLOUD_WARNING: &str = "this server has no cloud account, so the cluster gets no node; choose another node \
-    provider, or run `serve` with --cloud";
+                                provider, or ask the operator to add an account (CLI: `serve` with --cloud)";
 
 /// `createCluster`.
 pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {

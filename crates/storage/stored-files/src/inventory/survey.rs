@@ -41,7 +41,10 @@ impl Inventory {
         if self.is_mounted().await? {
             return Ok(());
         }
-        Err(io::Error::other("the host's disk for volumes is not mounted; its operator must run `doctor`"))
+        Err(io::Error::other(
+            "the host's disk for volumes is not mounted; its operator must check the server (CLI: \
+                              `doctor`)",
+        ))
     }
 
     /// Looks for every file that must exist. Returns `None` if this inventory records nothing.

@@ -15,7 +15,7 @@ const UNSUPPORTED_TYPE_FIELDS: [(&str, &str); 4] = [
     ("terminator", "a workspace is deleted without waiting for other controllers"),
     ("terminatorPermissions", "a workspace is deleted without waiting for other controllers"),
     ("initializerPermissions", "an initializer is an administrator of the workspace until it has finished"),
-    ("authenticationConfigurations", "configure issuers with `serve --authentication-config`"),
+    ("authenticationConfigurations", "configure issuers on the server (CLI: `serve --authentication-config`)"),
 ];
 
 fn validate_workspace(new: &Value, old: Option<&Value>) -> Vec<FieldError> {

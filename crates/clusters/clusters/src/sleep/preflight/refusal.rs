@@ -43,15 +43,16 @@ impl Cause {
             Self::Reference => "Restore what is missing, or remove the reference from the Pod template",
             Self::Outdated => "Delete the Pod to update it now, or restore its template",
             Self::Rollout => {
-                "Wait for the rollout. If its new Pod is broken, run `kubectl rollout undo`, and delete only that Pod"
+                "Wait for the rollout. If its new Pod is broken, roll back (CLI: `kubectl rollout undo`), and delete \
+                 only that Pod"
             }
             Self::Placement => {
                 "Remove the nodeName, nodeSelector or node affinity, or use the sleep mode suspend \
                  (CLI: `--sleep-mode suspend`)"
             }
             Self::Values => {
-                "Run `kubectl rollout restart` to apply the change now, undo it, or let a wake apply it with the \
-                 annotation socialweb.computer/reload-on-wake: \"true\" in the Pod template"
+                "Restart the workload (CLI: `kubectl rollout restart`) to apply the change now, undo it, or let a \
+                 wake apply it with the annotation socialweb.computer/reload-on-wake: \"true\" in the Pod template"
             }
         }
     }

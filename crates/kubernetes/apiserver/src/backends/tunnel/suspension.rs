@@ -53,7 +53,8 @@ impl TunnelHub {
 
     pub(crate) fn refuse_if_suspended(&self, cluster: &str) -> Result<(), ApiError> {
         if self.is_suspended(cluster) {
-            let message = "the cluster's nodes are suspended; `cluster wake` resumes them, or says why not";
+            let message =
+                "the cluster's nodes are suspended; a wake resumes them, or says why not (CLI: `cluster wake`)";
             return Err(ApiError::unavailable(message));
         }
         Ok(())

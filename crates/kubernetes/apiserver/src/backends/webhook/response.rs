@@ -53,8 +53,8 @@ pub(super) fn unreachable(authority: &str, error: &io::Error) -> String {
 /// The message for an address in a network that is not allowed.
 pub(super) fn forbidden(authority: &str) -> String {
     format!(
-        "dial tcp {authority}: webhooks may not be in this network; the server's operator can allow it with \
-         --webhook-allow-network"
+        "dial tcp {authority}: webhooks may not be in this network; the server's operator can allow it (CLI: `serve \
+         --webhook-allow-network`)"
     )
 }
 

@@ -93,8 +93,10 @@ impl Strategy for ApiBindings {
         for resource in &binding.resources {
             let count = storage.count_objects(&sharing::parse_resource(resource), &record.name).await?;
             if count > 0 {
-                let message =
-                    format!("{count} object(s) of {resource} remain; run `kubectl delete {resource} --all -A` first");
+                let message = format!(
+                    "{count} object(s) of {resource} remain; delete them first \
+                     (CLI: `kubectl delete {resource} --all -A`)"
+                );
                 return Err(refusal(name, &message));
             }
         }

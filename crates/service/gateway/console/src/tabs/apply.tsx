@@ -4,7 +4,7 @@ import { type ApplyResult, gateway } from "../api/gateway";
 import { needsRole } from "../api/roles";
 import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
-import { plural } from "../core/format";
+import { plural, withoutCliHints } from "../core/format";
 import { clusterLink } from "../core/router";
 import { drafts } from "../core/storage";
 import { Button, Checkbox, VERBATIM, inputValue } from "../ui/controls";
@@ -153,7 +153,7 @@ function Results({ cluster, dryRun, results }: Report & { cluster: string }) {
           columns={{
             Object: ({ name, error }) => [
               <strong>{name ?? "Unnamed object"}</strong>,
-              <p class="explanation bad">{error}</p>,
+              <p class="explanation bad">{error && withoutCliHints(error)}</p>,
             ],
             Kind: ({ kind }) => kind,
             Namespace: ({ namespace }) => namespace,

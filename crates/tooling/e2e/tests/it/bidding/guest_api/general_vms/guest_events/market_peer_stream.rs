@@ -34,7 +34,7 @@ fn the_peer_rents_through_the_stream_once_its_policy_allows_our_bid() -> Result<
     // Only the response to a call has the reason for a refusal.
     let node = json!({"name": "node", "disk": "10G", "secrets": "direct", "node": true});
     let refusal = peer.rent(&host.account, node).err().context("the bidder took a node that cannot join")?;
-    ensure!(refusal.to_string().contains("can set --link-discovery"), "{refusal}");
+    ensure!(refusal.to_string().contains("set --link-discovery"), "{refusal}");
 
     wait_for_cursor(&fixture)?;
     peer.call("followStream", relay_url.as_str())?;
