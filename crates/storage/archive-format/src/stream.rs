@@ -19,12 +19,12 @@ const QUEUED_CHUNKS: usize = 16;
 pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;
 
 /// The output of [`produce`]. Writing blocks while the stream's consumer lags, and fails once it is gone.
-pub struct StreamWriter(mpsc::Sender<io::Result<Bytes>>);
+pub struct StreamWriter(mpsc::Sender<Bytes>);
 
 impl Write for StreamWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
-        self.0.blocking_send(Ok(Bytes::copy_from_slice(chunk))).map_err(|_| io::Error::from(ErrorKind::BrokenPipe))?;
+        self.0.blocking_send(Bytes::copy_from_slice(chunk)).map_err(|_| io::Error::from(ErrorKind::BrokenPipe))?;
         Ok(chunk.len())
     }
 
@@ -33,24 +33,37 @@ impl Write for StreamWriter {
     }
 }
 
-/// Runs `write` on a blocking thread, and returns what it writes. If it fails, the stream ends with its error.
+/// Runs `write` on a blocking thread, and returns what it writes. The stream ends with an error unless it is complete.
 pub fn produce(write: impl FnOnce(StreamWriter) -> Result<(), BoxError> + Send + 'static) -> ByteStream {
+    produce_with_timeout(write, IDLE_TIMEOUT)
+}
+
+fn produce_with_timeout(
+    write: impl FnOnce(StreamWriter) -> Result<(), BoxError> + Send + 'static,
+    idle_timeout: Duration,
+) -> ByteStream {
     let (chunks, mut written) = mpsc::channel(QUEUED_CHUNKS);
-    runtime::spawn_blocking(move || {
-        if let Err(error) = write(StreamWriter(chunks.clone())) {
-            tracing::warn!(%error, "cannot finish an archive");
-            // The consumer may be gone.
-            let _ = chunks.blocking_send(Err(io::Error::other(error)));
-        }
+    let writer = runtime::spawn_blocking(move || {
+        write(StreamWriter(chunks)).inspect_err(|error| tracing::warn!(%error, "cannot finish an archive"))
     });
     // This task frees the thread and its files if the consumer stops reading without dropping the stream.
     let (sender, receiver) = mpsc::channel(1);
-    runtime::spawn(async move {
-        while let Some(chunk) = written.recv().await
-            && sender.send_timeout(chunk, IDLE_TIMEOUT).await.is_ok()
-        {}
+    let relay = runtime::spawn(async move {
+        while let Some(chunk) = written.recv().await {
+            if sender.send_timeout(chunk, idle_timeout).await.is_err() {
+                return Err(io::Error::new(ErrorKind::TimedOut, format!("no data was read for {idle_timeout:?}")));
+            }
+        }
+        writer.await.map_err(io::Error::other)?.map_err(io::Error::other)
     });
-    stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) }).boxed()
+    stream::try_unfold((receiver, relay), |(mut receiver, relay)| async move {
+        match receiver.recv().await {
+            Some(chunk) => Ok(Some((chunk, (receiver, relay)))),
+            None => relay.await.map_err(io::Error::other)?.map(|()| None),
+        }
+    })
+    .fuse()
+    .boxed()
 }
 
 /// Reads a [`ByteStream`] on a blocking thread.
@@ -105,5 +118,36 @@ impl Read for StreamReader {
         let length = buffer.len().min(self.current.len());
         self.current.copy_to_slice(&mut buffer[..length]);
         Ok(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::TryStreamExt;
+
+    async fn read_all(stream: ByteStream) -> io::Result<Vec<Bytes>> {
+        stream.try_collect().await
+    }
+
+    #[tokio::test]
+    async fn a_stream_fails_if_its_consumer_has_paused_for_too_long() {
+        let (stopped, wait_for_stop) = tokio::sync::oneshot::channel();
+        let write = move |mut output: StreamWriter| {
+            while output.write_all(b"part").is_ok() {}
+            stopped.send(()).unwrap();
+            Ok(())
+        };
+        let stream = produce_with_timeout(write, Duration::from_millis(1));
+        wait_for_stop.await.unwrap();
+        assert_eq!(read_all(stream).await.unwrap_err().kind(), ErrorKind::TimedOut);
+    }
+
+    #[tokio::test]
+    async fn a_stream_ends_as_its_writer_does() {
+        assert_eq!(read_all(produce(|mut output| Ok(output.write_all(b"all")?))).await.unwrap(), ["all"]);
+        assert_eq!(read_all(produce(|_| Err("no disk".into()))).await.unwrap_err().to_string(), "no disk");
+        let error = read_all(produce(|_| panic!("a bug"))).await.unwrap_err();
+        assert!(error.to_string().contains("panicked"), "{error}");
     }
 }
