@@ -21,6 +21,9 @@ use vault::Vault;
 /// An external store that has no commit for this long is not in use. A running server renews its lease more often.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
+/// The free space that remains for the writes of controllers and nodes.
+const RESERVE_BYTES: u64 = 64 << 20;
+
 /// The subdirectory of the state directory that holds a restore in progress.
 pub const PARTIAL_RESTORE_DIRECTORY: &str = "restore.partial";
 
@@ -171,6 +174,17 @@ async fn open_external(state_dir: &Path, url: &str, key_file: Option<&Path>) -> 
 /// The directory of the embedded store, or the file that names the external one.
 pub fn store_path(state_dir: &Path) -> PathBuf {
     state_dir.join("store")
+}
+
+/// Whether the disk of the embedded store has less room than a reserve and the store's next growth, in which its
+/// file can double. It is false for an external store.
+pub fn is_disk_nearly_full(state_dir: &Path) -> bool {
+    let directory = store_path(state_dir);
+    let Ok(files) = fs::read_dir(&directory) else { return false };
+    let Ok(disk) = rustix::fs::statvfs(&directory) else { return false };
+    let store_bytes: u64 = files.flatten().filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum();
+    // Some file systems report no size.
+    disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < RESERVE_BYTES + store_bytes
 }
 
 /// Records `url`, without its credentials, as the external store.

@@ -163,6 +163,8 @@ impl Core {
         let nodes = NodeResources { host: provider, machines, images, rented_disks, agent };
         let acme = AutomaticCertificates::new(&config, storage.vault.clone(), &api.server, &checks)?;
         api.server.registry().set_monthly_limits(config.usage.limits);
+        let state_dir = config.state_dir.clone();
+        api.server.registry().set_disk_check(move || server_base::stores::is_disk_nearly_full(&state_dir));
         let config = Arc::new(config);
         Ok(Self {
             link_handover: LinkHandover::new(config.clone()),

@@ -14,6 +14,7 @@ mod copy;
 mod create;
 pub(crate) mod custom_objects;
 pub(crate) mod delete;
+mod disk_reserve;
 mod events;
 pub(crate) mod field_manager;
 pub(crate) mod input;

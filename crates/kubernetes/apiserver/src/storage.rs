@@ -122,7 +122,11 @@ struct Inner {
     limits: Limits,
     /// The URL under which clients reach the server.
     url: OnceLock<String>,
+    disk_check: OnceLock<DiskCheck>,
 }
+
+/// Returns whether the store's disk is nearly full.
+pub(crate) type DiskCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 impl Storage {
     pub(crate) fn open(
@@ -157,6 +161,7 @@ impl Storage {
             conversion_webhooks,
             limits,
             url: OnceLock::new(),
+            disk_check: OnceLock::new(),
         })))
     }
 
@@ -180,6 +185,14 @@ impl Storage {
     /// The executor that compiles CRDs and admission policies.
     pub(crate) fn executor(&self) -> &FairExecutor {
         &self.0.executor
+    }
+
+    pub(crate) fn set_disk_check(&self, check: DiskCheck) {
+        self.0.disk_check.get_or_init(|| check);
+    }
+
+    pub(crate) fn is_disk_nearly_full(&self) -> bool {
+        self.0.disk_check.get().is_some_and(|check| check())
     }
 
     /// The memory budgets of the accounts.

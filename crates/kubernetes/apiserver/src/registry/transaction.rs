@@ -129,6 +129,7 @@ impl<'a> Transaction<'a> {
                 strategy.before_encode(&mut self, old, new).await?;
             }
             crate::storage::nesting::check(new, old)?;
+            registry.check_growth(&target, self.author, old, new)?;
             if !self.dry_run {
                 let value = registry.storage().encode_for_storage(target.kind, target.record, new).await?;
                 stored = Stored::decode(&value)?.object();

@@ -362,3 +362,19 @@ async fn scale_subresource_reads_and_sets_replicas() {
         .await
         .expect_error(404, "NotFound");
 }
+
+#[tokio::test]
+async fn a_nearly_full_disk_refuses_new_objects_and_large_updates() {
+    let harness = Harness::new().await;
+    harness.call("a", &format!("create {CONFIG_MAPS}"), config_map("old")).await.expect(201);
+    harness.registry.set_disk_check(|| true);
+
+    let created = harness.call("a", &format!("create {CONFIG_MAPS}"), config_map("new")).await;
+    assert!(created.expect_error(507, "InsufficientStorage").contains("nearly full"));
+    for (value_bytes, code) in [(100_000, 507), (100, 200)] {
+        let mut object = config_map("old");
+        object["data"] = json!({"value": "x".repeat(value_bytes)});
+        harness.call("a", &format!("update {CONFIG_MAPS}/old"), object).await.expect(code);
+    }
+    harness.call("a", &format!("delete {CONFIG_MAPS}/old"), Value::Null).await.expect(200);
+}

@@ -175,6 +175,32 @@ mod long {
     use super::*;
 
     #[test]
+    fn a_nearly_full_disk_takes_no_new_cluster_or_object() -> Result<()> {
+        if !crate::confinement::is_root() {
+            test_support::skip!("needs root, because it mounts a small file system");
+        }
+        // Declared first, so that the server stops before the disk is unmounted.
+        let disk;
+        let env = TestEnv::simulated(&[])?;
+        env.stop()?;
+        disk = SmallDisk::mount(&env, 200)?;
+        env.start()?;
+        let kubectl = env.cluster("shop", &[])?;
+
+        disk.fill(48)?;
+        kubectl.run(&["create", "configmap", "new"])?.expect_error("disk is nearly full")?;
+        for line in [&["cluster", "create", "new"][..], &["cluster", "fork", "shop", "copy"]] {
+            crate::copies::expect_error(env.run(line), "disk is nearly full")?;
+        }
+        env.run(&["cluster", "stop", "shop"])?;
+        env.run(&["cluster", "delete", "shop"])?;
+
+        fs::remove_file(disk.0.join("filler"))?;
+        env.run(&["cluster", "create", "new"])?;
+        env.teardown()
+    }
+
+    #[test]
     fn a_full_host_disk_pauses_writers_and_loses_nothing() -> Result<()> {
         if !crate::confinement::is_root() {
             test_support::skip!("needs root, because it mounts a small file system");
@@ -191,12 +217,16 @@ mod long {
         shell(&kubectl, "writer", "echo before > /data/old; sync")?;
         disk.wait_for_reserve(true)?;
 
-        let filler = disk.0.join("filler");
-        let error = std::io::copy(&mut std::io::repeat(1), &mut fs::File::create(&filler)?).unwrap_err();
-        ensure!(error.kind() == std::io::ErrorKind::StorageFull, "cannot fill the disk: {error}");
-        wait_for_warning(&kubectl, "pod/writer", "The host's disk is full")?;
+        disk.fill(120)?;
         kubectl.apply(&claim("more", "1Gi").to_string())?;
         wait_for_warning(&kubectl, "pvc/more", "the host's disk is full")?;
+
+        let filler = disk.0.join("filler");
+        let mut appended = fs::File::options().append(true).open(&filler)?;
+        let error = std::io::copy(&mut std::io::repeat(1), &mut appended).unwrap_err();
+        drop(appended);
+        ensure!(error.kind() == std::io::ErrorKind::StorageFull, "cannot fill the disk: {error}");
+        wait_for_warning(&kubectl, "pod/writer", "The host's disk is full")?;
 
         let script = "for i in $(seq 24); do cat /bin/busybox; done > /data/new; sync /data/new";
         let writer = kubectl.stream(&["exec", "writer", "--", "sh", "-ec", script])?;

@@ -275,6 +275,7 @@ impl NewCluster {
 
     /// Writes the objects to the store, and returns the cluster for [`Self::publish`].
     pub async fn stage(self) -> Result<Self, ApiError> {
+        self.registry.check_disk_reserve()?;
         let (mut this, first, rest) = self.take_entries().await?;
         if !this.has_staging_marker {
             this.claim_name().await?;
