@@ -144,7 +144,12 @@ fn a_login_does_not_redirect_local_commands_and_an_ambiguous_delete_fails() -> R
     std::os::unix::fs::symlink(gateway.env.directory().join("state"), cli.state())?;
     cli.output("cluster create ci")?;
     cli.output("cluster create only-local")?;
-    probe(&cli.kubectl("exec", "only-local --exec")?)?.ok()?;
+    let kubectl = cli.kubectl("exec", "only-local --exec")?;
+    probe(&kubectl)?.ok()?;
+    let records = cli.json("cluster list-kubeconfigs only-local --local")?;
+    ensure!(records[1].is_null(), "the certificate was not cached: {records}");
+    cli.output(&format!("cluster revoke-kubeconfig only-local {} --local", string(&records[0]["serial"])?))?;
+    probe(&kubectl)?.ok()?;
     cli.run("token create ci --cluster ci")?.expect_error("pass --local or --gateway")?;
 
     let variables = [("SOCIALWEB_GATEWAY", url.as_str()), ("SOCIALWEB_STATE", "state/socialweb-computer")];

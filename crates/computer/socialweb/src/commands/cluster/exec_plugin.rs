@@ -1,16 +1,17 @@
 //! `cluster credential`: the exec credential plugin that kubectl runs to get a client certificate.
 //!
-//! A gateway limits the number of an account's certificates, so they are cached with its login, per cluster and user ID
-//! (DID). The local server has no saved login and no such limit, and issues a new one for each run.
+//! The server stores a record of each certificate, so they are cached in the configuration directory, per server, account
+//! and cluster.
 
 use super::backend::{Backend, Issued};
 use crate::arguments::CredentialOptions;
 use crate::arguments::remote::ConfigFlag;
 use crate::output::write_line;
+use crate::paths::private_directory;
 use crate::platform;
-use crate::remote::{Login, LoginStore, Session, error_name};
+use crate::remote::{Login, Session, error_name};
 use anyhow::{Context, Result, ensure};
-use durable_files::{AtomicFile, Durability};
+use durable_files::{AtomicFile, Durability, parent_directory};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -66,8 +67,8 @@ impl Credential {
     }
 }
 
-/// Returns the `exec` section of a kubeconfig, and caches the first certificate of a saved login. The arguments
-/// name the server explicitly, so that kubectl's environment cannot select another one.
+/// Returns the `exec` section of a kubeconfig, and caches the first certificate. The arguments name the server
+/// explicitly, so that kubectl's environment cannot select another one.
 pub(super) fn configure(
     backend: &Backend,
     config: &ConfigFlag,
@@ -82,12 +83,13 @@ pub(super) fn configure(
     if let Some(socket) = &login.socket {
         args.extend(["--local".into(), format!("--state={}", utf8(&socket.state_dir)?)]);
     } else {
-        let store = config.login_store()?;
-        Credential::new(issued, lifetime_secs).save(&cache_file(&store, login, name));
         args.push(format!("--gateway={}", login.gateway));
         args.push(format!("--did={}", login.did));
         args.extend(login.owner().map(|owner| format!("--owner={owner}")));
-        args.push(format!("--config={}", utf8(store.config_directory())?));
+    }
+    if let Some(file) = cache_file(config, login, name) {
+        Credential::new(issued, lifetime_secs).save(&file);
+        args.push(format!("--config={}", utf8(config.login_store()?.config_directory())?));
     }
     Ok(json!({
         "apiVersion": EXEC_API_VERSION,
@@ -101,16 +103,14 @@ pub(super) fn configure(
 pub(super) async fn run(backend: &Backend, config: &ConfigFlag, options: CredentialOptions) -> Result<()> {
     let CredentialOptions { name, lifetime, did, owner } = options;
     let mut login = backend.session.login.clone();
-    if login.is_local() {
-        return Credential::new(&backend.issue(&name, Some(lifetime)).await?, lifetime).print();
-    }
-    let store = config.login_store()?;
     login.switch_to(owner.as_ref(), None);
     let backend = &Backend::new(Session::new(login.clone())?);
     if let Some(did) = did {
         ensure!(did == login.did, "this kubeconfig belongs to {did}, but you are logged in as {}", login.account());
     }
-    let file = cache_file(&store, &login, &name);
+    let Some(file) = cache_file(config, &login, &name) else {
+        return Credential::new(&backend.issue(&name, Some(lifetime)).await?, lifetime).print();
+    };
     let cached = Credential::load(&file);
     if let Some(cached) = &cached
         && !is_revoked(backend, &name, cached).await
@@ -118,7 +118,7 @@ pub(super) async fn run(backend: &Backend, config: &ConfigFlag, options: Credent
         return cached.print();
     }
     // Concurrent kubectl processes share one renewal, on file systems that can lock a directory.
-    let _lock = platform::lock_directory(&store.directory(&login.gateway));
+    let _lock = platform::lock_directory(parent_directory(&file));
     let revoked_serial = cached.and_then(|cached| cached.serial);
     if let Some(renewed) = Credential::load(&file).filter(|renewed| renewed.serial != revoked_serial) {
         return renewed.print();
@@ -142,9 +142,19 @@ async fn is_revoked(backend: &Backend, name: &str, cached: &Credential) -> bool 
     }
 }
 
-fn cache_file(store: &LoginStore, login: &Login, name: &str) -> PathBuf {
-    let key = atproto::sha256_base64url(format!("{} {name}", login.owner().as_ref().unwrap_or(&login.did)));
-    store.directory(&login.gateway).join(format!("certificate-{key}.json"))
+/// Returns `None` if the user has no configuration directory, like the system account of a server.
+fn cache_file(config: &ConfigFlag, login: &Login, name: &str) -> Option<PathBuf> {
+    let store = config.login_store().ok()?;
+    let (directory, scope) = match &login.socket {
+        Some(socket) => {
+            let directory = store.config_directory().join("local");
+            private_directory(&directory).ok()?;
+            (directory, socket.state_dir.display().to_string())
+        }
+        None => (store.directory(&login.gateway), login.owner().as_ref().unwrap_or(&login.did).to_string()),
+    };
+    let key = atproto::sha256_base64url(format!("{scope} {name}"));
+    Some(directory.join(format!("certificate-{key}.json")))
 }
 
 #[cfg(test)]
