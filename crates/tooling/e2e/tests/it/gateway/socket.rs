@@ -1,6 +1,7 @@
 //! Tests a server without flags: its addresses, and the Unix socket on which the gateway serves the operator account.
 
 use crate::confinement::is_root;
+use crate::volumes::SmallDisk;
 use anyhow::{Context, Result, ensure};
 use e2e::TestEnv;
 use e2e::gateway::{Credential, GatewayEnv, User, local_network, outcome, send, xrpc_request};
@@ -215,4 +216,41 @@ fn a_start_without_flags_revokes_no_kubeconfig_of_an_account() -> Result<()> {
     restart_with("--allow-account=did:web:other.test")?;
     e2e::until("the revocation", e2e::WAIT_TIMEOUT, || Ok(kubectl.run_ok(&["get", "namespaces"]).is_err()))?;
     gateway.env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn on_a_full_disk_the_operator_gets_an_unrecorded_kubeconfig_to_free_space() -> Result<()> {
+        if !is_root() {
+            test_support::skip!("needs root, because it mounts a small file system");
+        }
+        // Declared first, so that the server stops before the disk is unmounted.
+        let disk;
+        let env = TestEnv::simulated(&[])?;
+        env.stop()?;
+        disk = SmallDisk::mount(&env, 256)?;
+        env.start()?;
+        let kubectl = env.cluster("shop", &[])?;
+        let filler = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "filler-"}});
+        let fillers = json!({"apiVersion": "v1", "kind": "List", "items": vec![filler; 50]});
+        kubectl.run_with(&["create", "-f", "-"], fillers.to_string())?.ok()?;
+        disk.fill(0)?;
+        // The store's file still has free pages, and the server now accepts only small updates.
+        let mut round = 0;
+        e2e::until("the store to fill", e2e::WAIT_TIMEOUT, || {
+            round += 1;
+            kubectl.run(&["annotate", "configmaps", "--all", &format!("filler-{round}={}", "x".repeat(3500))])?;
+            Ok(call(&disk.0, "getKubeconfig", Some(&json!({"name": "shop"})))?["serial"].is_null())
+        })?;
+
+        let records = env.run(&["cluster", "list-kubeconfigs", "shop"])?;
+        // The kubeconfig is outside the full disk.
+        let unrecorded = env.kubectl("shop")?;
+        assert_eq!(env.run(&["cluster", "list-kubeconfigs", "shop"])?, records);
+        unrecorded.run_ok(&["delete", "configmaps", "--all", "--wait=false"])?;
+        fs::remove_file(disk.0.join("filler"))?;
+        env.teardown()
+    }
 }
