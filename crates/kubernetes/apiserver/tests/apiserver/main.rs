@@ -8,6 +8,7 @@ mod backends;
 mod blocked_tenants;
 mod bodies;
 mod certificates;
+mod changes;
 mod connections;
 mod credentials;
 mod documents;

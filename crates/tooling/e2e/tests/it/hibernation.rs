@@ -69,6 +69,12 @@ fn the_list_of_apps_covers_hibernated_clusters_and_loads_none() -> Result<()> {
         ensure!(app["cluster"] == name && app["asleep"] == true && app["url"].is_string(), "{list}");
         assert_eq!(read_version(name)?, versions[index]);
     }
+
+    // The next list reuses this one, except for a cluster that has changed.
+    assert_eq!(serde_json::from_str::<Value>(&env.run(&["app", "list", "-o=json"])?)?, list);
+    env.kubectl("blog")?.run_ok(&["delete", "deployment/blog", "--wait=false"])?;
+    let after_deletion: Value = serde_json::from_str(&env.run(&["app", "list", "-o=json"])?)?;
+    assert_eq!(after_deletion["apps"], json!([list["apps"][1]]));
     env.teardown()
 }
 
