@@ -191,6 +191,9 @@ async function checkAccess(cluster: string): Promise<void> {
 async function checkCopies(): Promise<void> {
   await call("forkCluster", { source: name, name: "fork", stopped: true, access: "private" });
   await checkAccess("fork");
+  const { url } = await call<{ url: string }>("createExportLink", { name: "fork" });
+  assert.match(await (await fetch(url)).text(), /^socialweb-computer archive/);
+  assert.equal((await fetch(url)).status, 404);
   const archive = await call<Uint8Array>("exportCluster", { name: "fork" });
   const { nsid, headers } = await prepare("importCluster");
   await gateway.call(nsid, { name: "imported" }, archive, { headers, encoding: "application/octet-stream" });

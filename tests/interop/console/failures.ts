@@ -1,4 +1,4 @@
-// A failed export and the server's refusals appear in their dialogs, and replaced content is not offered as a backup.
+// A failed export and the server's refusals are reported, and replaced content is not offered as a backup.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -11,32 +11,50 @@ import { IMAGE, button, checkPage, field, link, openTab, row, signIn, submitDial
 /** The ID of a backup of the public cluster shop, from a time at which it was private. */
 const { backup } = input as typeof input & { backup: string };
 
+const EXPORT_METHOD = /[.]createExportLink/;
+
 const alert = (page: Page) => page.getByRole("dialog").getByRole("alert");
 
+async function downloadArchive(page: Page) {
+  const [download] = await Promise.all([page.waitForEvent("download"), submitDialog(page, "Download archive")]);
+  return download;
+}
+
+/** The dialog reports a refusal. The browser reports a failure of its download, and keeps no file. */
 async function failExport(page: Page) {
-  const truncating = createServer((_, response) => {
-    response.writeHead(200, { "content-length": 1000 }).write("part", () => response.socket?.end());
-  });
-  await once(truncating.listen(0, "127.0.0.1").unref(), "listening");
-  const url = `http://127.0.0.1:${(truncating.address() as AddressInfo).port}/`;
   let downloads = 0;
   page.on("download", () => downloads++);
-
   await openTab(page, "Settings");
   await button(page, "Export").click();
   const failures: [(route: Route) => Promise<void>, string][] = [
     [(route) => route.abort("connectionrefused"), "The server cannot be reached"],
     [(route) => route.fulfill({ status: 502, body: "Bad Gateway" }), "status 502"],
-    [(route) => route.continue({ url }), "The export was interrupted"],
   ];
   for (const [answer, message] of failures) {
-    await page.route(/[.]exportCluster/, answer, { times: 1 });
+    await page.route(EXPORT_METHOD, answer, { times: 1 });
     await button(page, "Download archive").click();
     await waitForText(alert(page), message);
   }
   await checkPage(page, "export");
   assert.equal(downloads, 0);
-  await Promise.all([page.waitForEvent("download"), submitDialog(page, "Download archive")]);
+
+  const complete = await downloadArchive(page);
+  assert.equal(await complete.failure(), null);
+  assert.equal(complete.suggestedFilename(), "shop.cluster");
+
+  const truncating = createServer((_, response) => {
+    response.writeHead(200, { "content-disposition": "attachment" });
+    response.write("part".repeat(1000), () => response.socket?.end());
+  });
+  await once(truncating.listen(0, "127.0.0.1").unref(), "listening");
+  const truncatedUrl = `http://127.0.0.1:${(truncating.address() as AddressInfo).port}/`;
+  const spentUrl = complete.url();
+  for (const url of [spentUrl, truncatedUrl]) {
+    await page.route(EXPORT_METHOD, (route) => route.fulfill({ json: { url } }), { times: 1 });
+    await button(page, "Export").click();
+    const failed = await downloadArchive(page);
+    assert.notEqual(await failed.failure(), null, url);
+  }
   truncating.close();
 }
 
@@ -97,5 +115,5 @@ await runScenario(
     await explainLargePod(page);
     await restoreInPlace(page);
   },
-  [/exportCluster|CONTENT_LENGTH_MISMATCH/, /status of 400.*(updateCluster|forkCluster)/, /status of 409/],
+  [EXPORT_METHOD, /status of 400.*(updateCluster|forkCluster)/, /status of 409/],
 );

@@ -153,6 +153,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         Handler::Terminal => crate::terminal::serve(&gateway, parts, route.nsid()).await,
         Handler::Exec => crate::exec::serve(&gateway, parts, route.nsid()).await,
         Handler::Export => transfers::export(&gateway, &parts, route.nsid()).await,
+        Handler::ExportLink => crate::export_links::serve(&gateway, &parts).await,
         Handler::Import => transfers::import(&gateway, &parts, route.nsid(), body).await,
         Handler::ClientMetadata => Ok(Json(sign_in::client_metadata(&gateway, route.path)).into_response()),
         Handler::DidDocument => Ok(Json(gateway.site.did_document()).into_response()),

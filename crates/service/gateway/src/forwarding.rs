@@ -93,7 +93,8 @@ async fn find_subject(gateway: &Gateway, address: IpAddr, parts: &Parts) -> Resu
     let path = parts.uri.path();
     let route = routes::find(path).filter(|_| !renting::is_route(path));
     let is_callback = route.is_some_and(|route| matches!(route.handler, Handler::SignInCallback));
-    let needs_credential = route.is_some_and(|route| route.is_authenticated())
+    let needs_credential = route
+        .is_some_and(|route| route.is_authenticated() || matches!(route.handler, Handler::ExportLink))
         || ssh::is_route(path)
         || image_registry::api::is_route(path);
     if !is_callback && !needs_credential {

@@ -19,6 +19,7 @@ mod dispatch;
 mod downloads;
 mod error;
 mod exec;
+mod export_links;
 mod foreign_cookies;
 mod forwarding;
 mod issuers;

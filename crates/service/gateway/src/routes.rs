@@ -10,7 +10,7 @@ use crate::auth::Access;
 use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects, trust, vms};
 use crate::methods::{account_recovery, apps, commands, deploy, health, members, operator, requests, tokens};
 use crate::private_sites::methods as sites;
-use crate::{Result, backups, downloads, secrets};
+use crate::{Result, backups, downloads, export_links, secrets};
 use futures_util::future::BoxFuture;
 use http::Method;
 use serde_json::Value;
@@ -47,6 +47,7 @@ pub(crate) enum Handler {
     Terminal,
     Exec,
     Export,
+    ExportLink,
     Import,
     StartSignIn,
     SignInCallback,
@@ -142,6 +143,8 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.gateway.updateAccessPolicy", Full, sites::update_policy),
     xrpc!(POST, "computer.socialweb.gateway.forkCluster", Full, crate::transfers::fork),
     Route::new(Method::GET, "/xrpc/computer.socialweb.gateway.exportCluster", Handler::Export),
+    xrpc!(POST, "computer.socialweb.gateway.createExportLink", Full, export_links::create),
+    Route::new(Method::GET, export_links::PATH, Handler::ExportLink),
     Route::new(Method::POST, "/xrpc/computer.socialweb.gateway.importCluster", Handler::Import),
     xrpc!(GET, "computer.socialweb.gateway.listBackups", Full, backups::list),
     xrpc!(POST, "computer.socialweb.gateway.restoreCluster", Full, backups::restore),

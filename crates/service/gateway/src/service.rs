@@ -5,6 +5,7 @@
 
 use crate::app_cache::AppCache;
 use crate::downloads::Downloads;
+use crate::export_links::ExportLinks;
 use crate::issuers::flow::PendingIssuerSignIn;
 use crate::limits::{Leases, RateLimiter};
 use crate::methods::device_login::DeviceLogin;
@@ -64,6 +65,7 @@ pub(crate) struct Gateway<C: ?Sized = dyn ControlPlane> {
     /// Limits `listBidders`, which reads from many servers.
     pub(crate) bidder_search_rates: RateLimiter<Did>,
     pub(crate) downloads: Downloads,
+    pub(crate) export_links: ExportLinks,
     pub(crate) app_cache: AppCache,
     pub(crate) calls: Leases<Did>,
     /// Calls that revoke credentials. They are counted apart from `calls`, so that other calls cannot block them.
@@ -192,6 +194,7 @@ impl<C: AccountDirectory + ?Sized> Gateway<C> {
             bidder_search_rates: RateLimiter::new(NonZeroU32::MIN),
             downloads: Downloads::new(options.download_dirs.clone()),
             app_cache: AppCache::default(),
+            export_links: ExportLinks::default(),
             calls: Leases::new(),
             revocations: Leases::new(),
             subscriptions: Leases::new(),

@@ -8,6 +8,7 @@ use crate::cluster::{ClusterName, Phase, check_not_draining};
 use crate::methods::clusters::{check_spec, public_object};
 use crate::methods::{Call, Input};
 use crate::service::Gateway;
+use crate::sessions::Session;
 use crate::{Account, BackupScope, ClusterBackup, Error, ErrorKind, RestoreRequest, RestoredCluster, Result};
 use api::Cluster;
 use api::access::AccessMode;
@@ -149,22 +150,39 @@ pub(crate) async fn fork(Call { caller, input }: Call) -> Result<Value> {
     Ok(output(&caller, fork))
 }
 
+/// An export that has started, and whose archive is not read yet.
+pub(crate) struct Export {
+    pub(crate) caller: Arc<Caller>,
+    name: ClusterName,
+    archive: Archive,
+}
+
+impl Export {
+    pub(crate) async fn start(caller: Caller, name: ClusterName) -> Result<Self> {
+        let cluster = caller.cluster(&name).await?;
+        check_not_draining(&cluster)?;
+        let permit = caller.admit_transfer()?;
+        let archive = transfers(&caller.gateway)?.export(&cluster).await?;
+        let hold_permit = move |_: &io::Result<Bytes>| {
+            let _permit = &permit;
+        };
+        let archive = archive.inspect(hold_permit).boxed();
+        tracing::info!(did = %caller.account.did, cluster = &*name, "exporting a cluster");
+        Ok(Self { caller: Arc::new(caller), name, archive })
+    }
+
+    pub(crate) fn into_response(self) -> Response {
+        let disposition = format!("attachment; filename=\"{}.cluster\"", &*self.name);
+        let headers = [(header::CONTENT_TYPE, "application/octet-stream"), (header::CONTENT_DISPOSITION, &disposition)];
+        (headers, Body::from_stream(until_access_ends(self.archive, self.caller))).into_response()
+    }
+}
+
 /// `exportCluster`.
 pub(crate) async fn export(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&str>) -> Result<Response> {
     let caller = Caller::authenticate(gateway, parts, nsid, Access::Full).await?;
     let name = Input::query(parts).cluster_name()?;
-    let cluster = caller.cluster(&name).await?;
-    check_not_draining(&cluster)?;
-    let permit = caller.admit_transfer()?;
-    let archive = transfers(gateway)?.export(&cluster).await?;
-    let hold_permit = move |_: &io::Result<Bytes>| {
-        let _permit = &permit;
-    };
-    let archive = archive.inspect(hold_permit).boxed();
-    tracing::info!(did = %caller.account.did, cluster = &*name, "exporting a cluster");
-    let disposition = format!("attachment; filename=\"{}.cluster\"", &*name);
-    let headers = [(header::CONTENT_TYPE, "application/octet-stream"), (header::CONTENT_DISPOSITION, &disposition)];
-    Ok((headers, Body::from_stream(until_access_ends(archive, Arc::new(caller)))).into_response())
+    Ok(Export::start(caller, name).await?.into_response())
 }
 
 /// `importCluster`.
@@ -214,11 +232,11 @@ pub(crate) fn output(caller: &Caller, cluster: Cluster) -> Value {
     json!({"phase": Phase::of(&cluster), "cluster": public_object(caller, cluster)})
 }
 
-/// Makes a stream fail when the caller signs out or is blocked, or the stream reaches its maximum duration. The
-/// operator's have none.
+/// Makes a stream fail when the caller signs out or is blocked. A large archive can take hours and cannot be resumed, so
+/// only the stream of a token has a maximum duration.
 pub(crate) fn until_access_ends(mut archive: Archive, caller: Arc<Caller>) -> Archive {
     let wait_for_end = async move {
-        if caller.is_operator_account_sign_in() {
+        if caller.session.as_ref().is_some_and(Session::is_sign_in) {
             caller.wait_for_shell_end().await
         } else {
             caller.wait_for_access_end().await

@@ -58,7 +58,8 @@ pub(crate) fn reach(path: &str) -> Reach {
         "listSecrets" | "getSecret" | "getSecretHistory" | "putSecret" => Reach::Cluster(Edit),
         "rollbackSecret" | "deleteSecret" | "undeleteSecret" => Reach::Cluster(Edit),
 
-        "updateCluster" | "controlPlaneDown" | "deleteCluster" | "exportCluster" => Reach::Cluster(Admin),
+        "updateCluster" | "controlPlaneDown" | "deleteCluster" => Reach::Cluster(Admin),
+        "exportCluster" | "createExportLink" => Reach::Cluster(Admin),
         "destroySecret" | "purgeSecret" | "addMember" => Reach::Cluster(Admin),
         "createInvitation" | "listInvitations" | "revokeInvitation" => Reach::Cluster(Admin),
 

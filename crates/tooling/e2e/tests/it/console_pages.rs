@@ -66,7 +66,7 @@ mod long {
     use crate::copies::restores::{BackupDirectory, back_up};
     use crate::operator_console::sign_in_link;
     use anyhow::Context;
-    use e2e::gateway::{GatewayEnv, User, local_network};
+    use e2e::gateway::{GatewayEnv, User, local_network, outcome};
     use e2e::{TestEnv, WAIT_TIMEOUT, until};
 
     #[test]
@@ -129,6 +129,22 @@ mod long {
         let backup = back_up(&gateway.env)?;
         gateway.call(&owner, "updateClusterAccess", &json!({"cluster": "shop", "access": "public"}))?;
         run_on("failures", gateway, json!({"handle": OWNER, "backup": backup}))?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn an_export_link_works_once_and_ends_with_its_session() -> Result<()> {
+        let (fixture, owner) = start(&[])?;
+        let gateway = &fixture.gateway;
+        let create_link = || string(&gateway.call(&owner, "createExportLink", &json!({"name": "shop"}))?["url"]);
+        let open = |url: &str| gateway.get(&Credential::Anonymous, url).map(|response| outcome(&response));
+        let link = create_link()?;
+        assert_eq!(open(&format!("{link}0"))?, "404 NotFound");
+        assert_eq!(open(&link)?, "200");
+        assert_eq!(open(&link)?, "404 NotFound");
+        let link = create_link()?;
+        gateway.call(&owner, "deleteSession", &json!({}))?;
+        assert_eq!(open(&link)?, "401 Unauthorized");
         fixture.gateway.env.teardown()
     }
 

@@ -1,14 +1,14 @@
 // The gateway's XRPC methods. The types follow the schemas in the repository's `lexicons` directory.
 
 import type { Condition, KubeObject } from "../kubernetes/types";
-import { getJson, postJson, send, withQuery } from "./http";
+import { NO_TIMEOUT, getJson, postJson, send, withQuery } from "./http";
 import type { MarketSettings, Rental } from "./market";
 import type { Role } from "./members";
 import type { SshEndpoint } from "./ssh";
 
 const CLUSTER = "/xrpc/com.publicdomainrelay.temp.cluster";
 export const GATEWAY = "/xrpc/computer.socialweb.gateway";
-/** Copying volumes can take long. The gateway ends a transfer after this time. */
+/** Copying volumes can take long. */
 const COPY_TIMEOUT_MS = 3_600_000;
 
 export type Resources = Record<"clusters" | "nodes" | "volumeBytes" | "apiBytes", number>;
@@ -176,16 +176,12 @@ export const gateway = {
   updateCluster: (name: string, spec: Settings) => postJson(`${GATEWAY}.updateCluster`, { name, spec }),
   forkCluster: (source: string, name: string, options: CopyOptions) =>
     postJson(`${GATEWAY}.forkCluster`, { source, name, ...options }, COPY_TIMEOUT_MS),
-  /** The page receives the archive itself, because it would not learn of the failure of a link's download. */
-  exportCluster: async (name: string) => {
-    const response = await send(withQuery(`${GATEWAY}.exportCluster`, { name }), {}, COPY_TIMEOUT_MS);
-    return response.blob().catch(() => {
-      throw new Error("The export was interrupted, or the browser has no space for it. Nothing was saved.");
-    });
-  },
+  createExportLink: (name: string) =>
+    postJson<{ url: string }>(`${GATEWAY}.createExportLink`, { name }, COPY_TIMEOUT_MS),
+  /** The browser reads the file as it sends it. A large one can take hours, and the gateway ends a stalled upload. */
   importCluster: (name: string, archive: Blob, options: CopyOptions) => {
     const request = { method: "POST", headers: { "content-type": "application/octet-stream" }, body: archive };
-    return send(withQuery(`${GATEWAY}.importCluster`, { name, ...options }), request, COPY_TIMEOUT_MS);
+    return send(withQuery(`${GATEWAY}.importCluster`, { name, ...options }), request, NO_TIMEOUT);
   },
   /** Without a cluster, lists the newest backup of each. */
   listBackups: (cluster: string | undefined, signal: AbortSignal) =>

@@ -4,6 +4,7 @@ import { inSelectedAccount } from "./selection";
 import { headersWithKey } from "./session-key";
 
 const REQUEST_TIMEOUT_MS = 90_000;
+export const NO_TIMEOUT = Infinity;
 /** The start of a Kubernetes error. It names the object, which the page already shows. */
 const FORBIDDEN_PREFIX = /^\S+ "[^"]*" is forbidden: /;
 
@@ -46,8 +47,9 @@ export function withQuery(path: string, query: Query): string {
 
 /** Sends a request. For an error response, throws the message of its XRPC error or Kubernetes Status. */
 export async function send(url: string, init: RequestInit, timeoutMs = REQUEST_TIMEOUT_MS): Promise<Response> {
-  const timeout = AbortSignal.timeout(timeoutMs);
-  const signal = init.signal ? AbortSignal.any([init.signal, timeout]) : timeout;
+  const signals = init.signal ? [init.signal] : [];
+  if (timeoutMs !== NO_TIMEOUT) signals.push(AbortSignal.timeout(timeoutMs));
+  const signal = AbortSignal.any(signals);
   const headers = headersWithKey(init.headers);
   const response = await fetch(inSelectedAccount(url), { ...init, headers, signal, cache: "no-store" }).catch(() => {
     init.signal?.throwIfAborted();

@@ -9,8 +9,8 @@ import { formatDate, formatTime } from "../core/format";
 import { clusterLink } from "../core/router";
 import { Checkbox, Field, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
-import { saveFile } from "../ui/export";
-import { toastUntilDismissed } from "../ui/toast";
+import { download } from "../ui/export";
+import { toast, toastUntilDismissed } from "../ui/toast";
 import { AccessField, COPY_DEFAULTS, CopyFields, type CopyForm, toCopyOptions } from "./access-choice";
 import { NameField, hasCluster } from "./cluster-actions";
 
@@ -39,11 +39,13 @@ export function openForkDialog(account: Account, source: string): void {
 export function openExportDialog(name: string): void {
   openDialog({
     title: `Export ${name}`,
-    description:
-      "The archive contains the cluster's objects, Secrets, vault and volumes, and is not encrypted. " +
-      "Keep this page open until the file is saved.",
+    description: "The archive contains the cluster's objects, Secrets, vault and volumes, and is not encrypted.",
     submitLabel: "Download archive",
-    submit: async () => saveFile(`${name}.cluster`, await gateway.exportCluster(name)),
+    submit: async () => {
+      const { url } = await gateway.createExportLink(name);
+      download(url);
+      toast("The export has started. The browser's list of downloads shows whether it completes.");
+    },
   });
 }
 
@@ -53,7 +55,8 @@ export function openImportDialog(account: Account): void {
   const select = (event: Event) => (archive = (event.target as HTMLInputElement).files?.[0]);
   openDialog({
     title: "Import a cluster",
-    description: "Creates a cluster from an exported archive, and starts its workloads.",
+    description:
+      "Creates a cluster from an exported archive, and starts its workloads. Keep this page open during the upload.",
     fields: () => [
       <NameField form={form} />,
       <Field id="archive" label="Archive" type="file" required onchange={select} />,

@@ -1,4 +1,4 @@
-// Copies text to the clipboard or saves it as a file.
+// Copies text to the clipboard, and saves files.
 
 import { h } from "../core/dom";
 import { IconButton } from "./controls";
@@ -19,10 +19,16 @@ export function Snippet({ label, text }: { label: string; text: string }) {
   );
 }
 
-export function saveFile(name: string, content: string | Blob): void {
+/** Starts a download of the browser. Without `name`, the response names the file. */
+export function download(url: string, name = ""): void {
   const link = document.createElement("a");
   link.download = name;
-  link.href = URL.createObjectURL(new Blob([content], { type: "application/octet-stream" }));
+  link.href = url;
   link.click();
-  setTimeout(() => URL.revokeObjectURL(link.href), OBJECT_URL_LIFETIME_MS);
+}
+
+export function saveFile(name: string, text: string): void {
+  const url = URL.createObjectURL(new Blob([text], { type: "application/octet-stream" }));
+  download(url, name);
+  setTimeout(() => URL.revokeObjectURL(url), OBJECT_URL_LIFETIME_MS);
 }

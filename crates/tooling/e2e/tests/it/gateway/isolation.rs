@@ -13,7 +13,7 @@ use e2e::Mode;
 use e2e::gateway::{lexicon, outcome, output, string};
 use serde_json::json;
 
-const PUBLIC_PATHS: [&str; 16] = [
+const PUBLIC_PATHS: [&str; 17] = [
     "/xrpc/computer.socialweb.gateway.describeGateway",
     "/xrpc/computer.socialweb.gateway.startDeviceLogin",
     "/xrpc/computer.socialweb.gateway.pollDeviceLogin",
@@ -26,6 +26,7 @@ const PUBLIC_PATHS: [&str; 16] = [
     "/oauth/client-metadata.json",
     "/.well-known/did.json",
     "/access/authorize",
+    "/export",
     "/healthz",
     "/download",
     "/download/",
@@ -174,6 +175,14 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                         gateway.try_call(&tokens, method, &json!({}))?
                     }
                     "revokeAllAccess" => gateway.try_call(&tokens, method, &json!({}))?,
+                    // An unread export would block the account's import and restore.
+                    "createExportLink" => {
+                        let response = gateway.try_call(&session, method, &input("ci"))?;
+                        let archive = gateway.get(&Credential::Anonymous, &string(&output(&response)?["url"])?)?;
+                        assert_eq!(outcome(&archive), "200");
+                        assert_no_leak(&String::from_utf8_lossy(&archive.body));
+                        response
+                    }
                     "deployProject" => {
                         let services = json!([{"name": "worker", "image": {"name": e2e::IMAGE}}]);
                         let project =

@@ -49,6 +49,7 @@ const ROWS: &[(Needs, Option<&str>, &str)] = &[
     (Needs::Cluster("edit"), NO_TOKEN, "listSecrets getSecret getSecretHistory putSecret rollbackSecret"),
     (Needs::Cluster("edit"), NO_TOKEN, "deleteSecret undeleteSecret parseManifest"),
     (Needs::Cluster("admin"), NO_TOKEN, "destroySecret purgeSecret updateCluster exportCluster addMember removeMember"),
+    (Needs::Cluster("admin"), NO_TOKEN, "createExportLink"),
     (Needs::AnyCluster("view"), ANY_TOKEN, "getAccessPolicy"),
     (Needs::Cluster("view"), NO_TOKEN, "getClusterAccess"),
     (Needs::Cluster("view"), Some("deploy test"), "createVisitToken"),
