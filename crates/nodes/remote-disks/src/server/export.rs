@@ -3,12 +3,14 @@
 //! Each client stream is a numbered session, and only the newest session may access the file. Otherwise, a write that
 //! was delayed on an old stream could overwrite newer data.
 
+mod pause;
 mod tracking;
 
 use super::profiles::ProfileHandle;
 use crate::protocol::{Command, PROFILE_OFFSET, Request};
 use compute_api::Throttle;
 use parking_lot::{Mutex, MutexGuard};
+use pause::WritePause;
 use runtime::Shutdown;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
@@ -44,6 +46,7 @@ pub(super) struct Export {
     unsynced_bytes: AtomicUsize,
     /// Changed only while `file` is locked.
     has_advanced_stamp: AtomicBool,
+    write_pause: WritePause,
     newest_session: watch::Sender<u64>,
     trackers: Mutex<Trackers>,
     /// The [mark](compute_api::changes) of the tracked changes. It is locked before `file`, and during a whole request.
@@ -70,6 +73,7 @@ impl Export {
             session_io: Arc::default(),
             unsynced_bytes: AtomicUsize::new(0),
             has_advanced_stamp: AtomicBool::new(false),
+            write_pause: WritePause::default(),
             newest_session: watch::Sender::new(0),
             trackers: Mutex::default(),
             mark: Mutex::default(),
@@ -140,6 +144,9 @@ impl Export {
     pub(super) fn execute(&self, session: u64, batch: &[Request]) -> io::Result<Vec<u8>> {
         let file = self.lock_file();
         let file = file.as_ref().filter(|_| *self.newest_session.borrow() == session).ok_or(ErrorKind::NotConnected)?;
+        if batch.iter().any(|request| request.command == Command::Write) {
+            self.write_pause.check(|| stored_files::content::free_bytes(file))?;
+        }
         let size_bytes = file.metadata()?.len();
         let changes_file =
             |request: &Request| request.length > 0 && matches!(request.command, Command::Write | Command::Trim);
@@ -155,6 +162,7 @@ impl Export {
                     replies.extend(data);
                 }
                 Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                    self.write_pause.begin();
                     return Err(error);
                 }
                 Err(error) => {
