@@ -110,7 +110,7 @@ pub struct Config {
     pub acme_dns_listen: Vec<SocketAddr>,
     /// The host names of the PDSes that the server's own AT Protocol relay may crawl. Empty allows any.
     pub atproto_relay_hosts: Vec<String>,
-    /// Whether accounts can take no new short names.
+    /// Whether clusters can take no new short names.
     pub no_short_names: bool,
     /// Whether the tunnels of VMs that name no server use opentunnel instead of [`RentingConfig::ingress_relay`].
     pub default_to_opentunnel: bool,

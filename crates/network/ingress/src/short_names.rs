@@ -197,7 +197,7 @@ impl ShortNameReconciler {
                 Err(refusal) => return Ok(Err(refusal)),
             }
         }
-        if account != ROOT && old.as_ref().is_none_or(|old| old.account() != account) {
+        if old.as_ref().is_none_or(|old| old.account() != account) {
             if !self.options.allows_new {
                 return Ok(Err(Refusal::Disabled));
             }

@@ -65,6 +65,22 @@ fn expect_no_access_to_root(kubectl: &Kubectl) -> Result<()> {
 }
 
 #[test]
+fn no_short_names_also_holds_for_the_operator_account() -> Result<()> {
+    let gateway = GatewayEnv::connect(TestEnv::simulated(&["--no-short-names"])?)?;
+    let kubectl = Operator(&gateway).cluster("shop")?;
+    let annotations = json!({
+        api::short_names::REQUEST_ANNOTATION: "store",
+        api::short_names::REQUEST_CLUSTER_ANNOTATION: "shop",
+    });
+    let backend = json!({"service": {"name": "shop", "port": {"number": 80}}});
+    let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+        "metadata": {"name": "shop", "annotations": annotations}, "spec": {"defaultBackend": backend}});
+    kubectl.apply(&ingress.to_string())?;
+    crate::renting::wait_for_event(&kubectl, "ShortNameRefused", "gives out no short names")?;
+    gateway.env.teardown()
+}
+
+#[test]
 fn the_operator_has_its_clusters_in_root_without_limits() -> Result<()> {
     let gateway = GatewayEnv::connect(TestEnv::simulated(&["--usage-interval=1s"])?)?;
     let operator = Operator(&gateway);
