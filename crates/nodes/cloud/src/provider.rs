@@ -6,7 +6,6 @@ use crate::deletions::Deletions;
 use crate::ledger::{self, LedgerStore, Machine};
 use crate::plan::Sighting;
 use crate::{Cloud, Environment, Error, ErrorKind, LedgerError, Options, Quota, VmState};
-use api::account::account_of;
 use async_trait::async_trait;
 use compute_api::pricing::{Bill, Offering};
 use compute_api::{
@@ -176,12 +175,11 @@ impl CloudNodes {
         let listed_loss = sighting.and_then(|sighting| sighting.loss(machine, self.options.settle_time()));
         let problem = listed_loss.map(str::to_owned).or(overdue)?;
         let mut reason = format!("the cloud VM of type {} {problem}", machine.bill.machine_type);
-        // Only the operator sees the cloud's own words.
         if machine.vm.is_none()
-            && account_of(&machine.cluster).is_none()
             && let Some(refusal) = &self.ledger.cached().refusal
         {
-            reason.push_str(&format!("; the last request for a VM failed: {}", refusal.error));
+            let failure = create::describe(&refusal.error, machine.is_check);
+            reason.push_str(&format!("; the last request for a VM failed: {failure}"));
         }
         Some(reason)
     }

@@ -31,12 +31,13 @@ pub(super) fn failed(error: impl std::fmt::Display) -> ProvisionError {
     ProvisionError::Failed(error.to_string())
 }
 
-/// Only the operator sees the cloud's own words, which can describe the cloud account.
-fn declined(error: &Error, request: &NodeRequest) -> ProvisionError {
-    match account_of(&request.cluster) {
-        Some(_) => Declined(error.kind.summary().to_owned()),
-        None => Declined(error.to_string()),
+/// Describes a failed call for the Events and the status of a cluster. The cloud's own words can describe the cloud
+/// account, and members and tokens read the operator's clusters too, so only the cluster of `cloud check` gets them.
+pub(super) fn describe(error: &Error, is_check: bool) -> String {
+    if is_check {
+        return error.to_string();
     }
+    format!("{}; the operator's `doctor` shows the details", error.kind.summary())
 }
 
 impl CloudNodes {
@@ -46,13 +47,14 @@ impl CloudNodes {
         if permission == Permission::Denied {
             return Err(Declined(NOT_ALLOWED.to_owned()));
         }
+        let is_check = permission == Permission::Check;
         self.environment.check_not_replaced().await.map_err(|error| Declined(error.to_string()))?;
         if !self.environment.is_reachable() {
             return Err(Declined(NO_RELAY.to_owned()));
         }
         let architecture = options.select_architecture(&self.architectures())?;
         let offerings = self.offerings(self.options.settle_time()).await;
-        let offerings = offerings.map_err(|error| declined(&error, request))?;
+        let offerings = offerings.map_err(|error| Declined(describe(&error, is_check)))?;
         let disk_mib = options.disk_mib.unwrap_or(0);
         let size = NodeSize { cpus: request.cpus, memory_mib: request.memory_mib, disk_mib };
         let mut fitting = plan::fitting(&offerings, size, architecture);
@@ -75,7 +77,7 @@ impl CloudNodes {
         }
 
         let mut sold_out = self.ledger.cached().sold_out.clone();
-        if permission == Permission::Check {
+        if is_check {
             sold_out.clear();
         }
         let (candidates, too_expensive) = plan::split_by_price(&fitting);
@@ -93,7 +95,7 @@ impl CloudNodes {
                 secret_digest: Some(enrolment::digest(&secret)),
                 link_key: None,
                 report_digest: Some(enrolment::digest(&failure_reports::token(&secret))),
-                is_check: permission == Permission::Check,
+                is_check,
                 has_joined: false,
                 loss: None,
                 is_released: false,
@@ -101,23 +103,26 @@ impl CloudNodes {
             match self.attempt(request, machine, offering, &secret).await? {
                 Ok(()) => return Ok(()),
                 Err(error) if error.kind == ErrorKind::SoldOut => {}
-                Err(error) => return Err(declined(&error, request)),
+                Err(error) => return Err(Declined(describe(&error, is_check))),
             }
         }
         let named = if candidates.is_empty() { &fitting } else { &candidates };
         let names = Vec::from_iter(named.iter().take(MAX_ATTEMPTS).map(|offering| offering.name.as_str()));
         let mut message = format!("the cloud's cheapest types that fit are sold out: {}", names.join(", "));
         if is_operators {
-            message.push_str(&self.explain_shortage(too_expensive.first().copied()));
+            message.push_str(&self.explain_shortage(too_expensive.first().copied(), is_check));
         }
         Err(Declined(message))
     }
 
-    /// Returns the cloud's own words, and what the operator can do.
-    fn explain_shortage(&self, next_type: Option<&Offering>) -> String {
+    /// Returns the operator's options. For a check, the cloud's own words precede them.
+    fn explain_shortage(&self, next_type: Option<&Offering>, is_check: bool) -> String {
         let mut text = String::new();
         let ledger = self.ledger.cached();
-        if let Some(refusal) = ledger.refusal.as_ref().filter(|refusal| refusal.error.kind == ErrorKind::SoldOut) {
+        if is_check
+            && let Some(refusal) = &ledger.refusal
+            && refusal.error.kind == ErrorKind::SoldOut
+        {
             text.push_str(&format!(" ({})", refusal.error.message));
         }
         text.push_str(". The operator can choose another region (CLI: --cloud-region)");

@@ -54,8 +54,9 @@ async fn no_vm_is_created_behind_a_firewall_with_an_inbound_rule() {
         let running = setup.start().await;
         running.nodes.provision(&request("first"), &Default::default()).await.unwrap();
         setup.simulator.open_firewalls();
-        let error = running.nodes.provision(&request("second"), &Default::default()).await.unwrap_err();
-        assert!(error.to_string().contains("has inbound rules"), "{error}");
+        running.nodes.provision(&request("second"), &Default::default()).await.unwrap_err();
+        let refusal = running.nodes.health().await.unwrap().refusal.unwrap();
+        assert!(refusal.to_string().contains("has inbound rules"), "{refusal}");
         assert_eq!(setup.simulator.history().len(), 1);
     }
 }
@@ -117,8 +118,9 @@ async fn an_image_without_a_root_password_needs_the_ssh_key() {
     setup.cloud = setup.driver_options.open(Some(Secret::new(TOKEN))).unwrap();
     let running = setup.start().await;
     setup.simulator.set_ssh_key_scope(false);
-    let error = running.nodes.provision(&request("first"), &Default::default()).await.unwrap_err();
-    assert!(error.to_string().contains("needs an SSH key"), "{error}");
+    running.nodes.provision(&request("first"), &Default::default()).await.unwrap_err();
+    let refusal = running.nodes.health().await.unwrap().refusal.unwrap();
+    assert!(refusal.to_string().contains("needs an SSH key"), "{refusal}");
     setup.simulator.set_ssh_key_scope(true);
     running.nodes.provision(&request("second"), &Default::default()).await.unwrap();
 }

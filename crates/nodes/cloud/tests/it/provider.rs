@@ -202,7 +202,7 @@ async fn a_sold_out_type_is_replaced_by_the_next_cheapest() {
         setup.simulator.set_sold_out(&["medium"]);
         let error = running.provision(&request("second"), &Default::default()).await.unwrap_err();
         let message = error.to_string();
-        assert!(message.contains("are sold out: small, medium ("), "{driver:?}: {error}");
+        assert!(message.contains("are sold out: small, medium."), "{driver:?}: {error}");
         assert!(message.contains("or the type large for 4"), "{driver:?}: {error}");
         assert_eq!(running.list().await.unwrap(), [request("first").id]);
     }
@@ -281,7 +281,7 @@ async fn a_fallback_stays_within_the_size_limit_of_an_account() {
     options.size_limit = offerings.iter().find(|offering| offering.name == "small").map(|offering| offering.size);
     setup.simulator.set_sold_out(&["small"]);
     let error = running.nodes.provision(&request("node"), &options).await.unwrap_err();
-    assert!(error.to_string().contains("are sold out: small ("), "{error}");
+    assert!(error.to_string().contains("are sold out: small."), "{error}");
 }
 
 #[tokio::test]
@@ -402,15 +402,15 @@ async fn the_project_cannot_change_while_vms_exist() {
 }
 
 #[tokio::test]
-async fn the_operator_sees_the_error_of_a_request_without_a_result() {
+async fn only_the_operator_sees_the_error_of_a_request_without_a_result() {
     let setup = Setup::new(Driver::Hetzner).await;
     let running = setup.start().await;
     setup.simulator.inject(Operation::Create, Fault::LostRequest);
     let request = request("node");
     running.provision(&request, &Default::default()).await.unwrap();
-    assert!(running.nodes.health().await.unwrap().refusal.is_some());
+    assert!(running.nodes.health().await.unwrap().refusal.unwrap().to_string().contains("504"));
     let reason = running.wait_for_loss(&request.id).await;
-    assert!(reason.contains("the last request for a VM failed") && reason.contains("504"), "{reason}");
+    assert!(reason.contains("the last request for a VM failed") && !reason.contains("504"), "{reason}");
 }
 
 #[tokio::test]

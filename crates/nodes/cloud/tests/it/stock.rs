@@ -1,6 +1,6 @@
 //! Types that are not on sale, and regions that are closed.
 
-use crate::support::{DRIVERS, Setup, request};
+use crate::support::{CHECK_CLUSTER, DRIVERS, Setup, request};
 use cloud::{Driver, ErrorKind, Limits, conformance};
 use compute_api::{NodeProvider as _, NodeRequest, ProvisionOptions, Secret};
 use node_api::size::NodeSize;
@@ -41,7 +41,7 @@ async fn no_fallback_exceeds_the_cap_on_cost_or_on_size() {
         ..ProvisionOptions::default()
     };
     let error = running.nodes.provision(&request("small"), &options).await.unwrap_err();
-    assert!(error.to_string().contains("are sold out: cpx12 ("), "{error}");
+    assert!(error.to_string().contains("are sold out: cpx12."), "{error}");
     assert!(setup.simulator.history().is_empty());
 }
 
@@ -54,8 +54,11 @@ async fn only_the_operator_sees_the_clouds_words_about_a_closed_region() {
     // The second claim sends no request, because the types are avoided.
     for name in ["first", "second"] {
         let error = running.nodes.provision(&request(name), &Default::default()).await.unwrap_err().to_string();
-        assert!(error.contains("the location is disabled") && error.contains("--cloud-region"), "{error}");
+        assert!(!error.contains("the location is disabled") && error.contains("--cloud-region"), "{error}");
     }
+    let check = ProvisionOptions { cluster_name: Some(CHECK_CLUSTER.to_owned()), ..ProvisionOptions::default() };
+    let error = running.nodes.provision(&request("check"), &check).await.unwrap_err();
+    assert!(error.to_string().contains("the location is disabled"), "{error}");
     assert_eq!(running.nodes.health().await.unwrap().refusal.unwrap().kind, ErrorKind::SoldOut);
 
     let cluster = api::account::logical_cluster_name(Some(&api::account::new_account_id("account")), "shop", "uid");

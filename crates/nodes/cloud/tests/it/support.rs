@@ -130,6 +130,9 @@ impl Running {
     }
 }
 
+/// The name of the cluster of `cloud check`.
+pub(crate) const CHECK_CLUSTER: &str = "cloud-check";
+
 /// A single server, in which each machine has a claim unless a test removes it.
 #[derive(Default)]
 pub(crate) struct Server {
@@ -140,7 +143,10 @@ pub(crate) struct Server {
 
 #[async_trait]
 impl Environment for Server {
-    async fn permission(&self, _: &str, _: &str) -> Result<Permission, BoxError> {
+    async fn permission(&self, _: &str, cluster_name: &str) -> Result<Permission, BoxError> {
+        if cluster_name == CHECK_CLUSTER {
+            return Ok(Permission::Check);
+        }
         Ok(if *self.is_denied.lock() { Permission::Denied } else { Permission::Allowed })
     }
 
