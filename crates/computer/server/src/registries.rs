@@ -83,9 +83,9 @@ impl Registries for AccountRegistries {
 
     async fn images_of_cluster(&self, logical_cluster: &str) -> gateway::Result<Vec<String>> {
         let hosts = self.hosts.clone();
-        let own_names = Arc::new(move |name: &str| match own_image_name(name, &hosts) {
-            Some(_) => vec![name.trim().to_owned()],
-            None => Vec::new(),
+        let own_names = Arc::new(move |name: &str| {
+            let is_own = own_image_name(name, &hosts).is_some() || images::is_deployed_name(name.trim());
+            if is_own { vec![name.trim().to_owned()] } else { Vec::new() }
         });
         // With its account's ID, the search would add the images of the account's deleted clusters.
         let scope = Scope::Account { id: logical_cluster, clusters: &[logical_cluster.to_owned()] };

@@ -27,4 +27,4 @@ pub use pod_images::PodImages;
 pub use rootfs::flatten_layers;
 pub use service::ImageService;
 pub use service::keeper::OtherHosts;
-pub use store::{Listed, Recovery, Source, Store, Unpinned, lookup_keys};
+pub use store::{Listed, Recovery, Source, Store, Unpinned, is_deployed_name, lookup_keys};

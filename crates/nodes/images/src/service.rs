@@ -203,6 +203,13 @@ impl ImageService {
         Ok(names)
     }
 
+    /// Whether an earlier release has imported the image for an app. The pull scope covers it like one in the registry.
+    async fn is_deployed_import(&self, name: String) -> Result<bool, ApiError> {
+        let store = self.store.clone();
+        let is_deployed = blocking(move || store.imported.is_deployed(&name)).await;
+        is_deployed.map_err(|error| ApiError::internal(error_message(&error)))
+    }
+
     /// Whether the cluster can pull an image of its account's registry, which has these names in the Pods' specs.
     async fn is_in_pull_scope(&self, node: &CallingNode, spec_names: &BTreeSet<String>) -> Result<bool, ApiError> {
         let Some(pod_images) = &self.pod_images else { return Ok(true) };
@@ -229,6 +236,9 @@ impl ImageService {
     async fn attach(&self, node: &CallingNode, reference: &str) -> Result<Option<Attached>, ApiError> {
         let Ok(name) = full_name(reference) else { return Ok(None) };
         let spec_names = self.authorize(node, &name).await?;
+        if self.is_deployed_import(name.clone()).await? && !self.is_in_pull_scope(node, &spec_names).await? {
+            return Ok(None);
+        }
         let architecture = self.architecture(node).await?;
         let kept = self.kept(&node.cluster);
         let attachments = kept.attachments();
@@ -282,7 +292,8 @@ impl ImageService {
         if is_internal && pull.in_cluster {
             return Ok(PullStatus::Failed(CANNOT_MOUNT_REFUSAL.to_owned()));
         }
-        if is_own_image && !pull.in_cluster && !self.is_in_pull_scope(node, &spec_names).await? {
+        let is_scoped = (is_own_image && !pull.in_cluster) || self.is_deployed_import(name.to_string()).await?;
+        if is_scoped && !self.is_in_pull_scope(node, &spec_names).await? {
             return Ok(PullStatus::Failed(PULL_SCOPE_REFUSAL.to_owned()));
         }
         if (options.direct && !is_own_image) || pull.in_cluster {

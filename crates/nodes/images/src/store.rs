@@ -21,6 +21,7 @@ use crate::CacheLimits;
 use cache::Cache;
 use imported::Imported;
 pub(crate) use imported::Owner;
+pub use imported::is_deployed_name;
 pub use imported::temporary::{Recovery, Unpinned};
 
 /// The store is in the subdirectory `v<FORMAT>`.

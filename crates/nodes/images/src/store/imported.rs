@@ -28,6 +28,7 @@ const WRITE_CONTEXT: &str = "write to the image store";
 /// Maximum number of archive fingerprints in the index. An archive whose fingerprint was dropped is read in full on its
 /// next import.
 const MAX_ARCHIVES: usize = 1024;
+const DEPLOYED_TAG_DIGITS: usize = 12;
 
 /// Images by the [`platform_key`] of their full name, or of their ID if they have no name.
 pub(super) type Images = BTreeMap<String, Image>;
@@ -47,6 +48,13 @@ struct Index {
 pub(crate) enum Owner {
     Operator,
     Account,
+}
+
+/// Whether the local `deploy` or `cluster load` of an earlier release has chosen this full name. Its tag is a hash of
+/// the archive, so a client learns it only from the operator's workloads.
+pub fn is_deployed_name(name: &str) -> bool {
+    let Some((_, tag)) = name.strip_prefix("localhost/").and_then(|name| name.split_once(':')) else { return false };
+    tag.len() == DEPLOYED_TAG_DIGITS && tag.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 #[derive(Clone, Debug)]
@@ -71,11 +79,18 @@ impl Imported {
         let found = images
             .into_iter()
             .filter(|(key, _)| owner == Owner::Operator || !temporary.contains(key))
-            .filter(|(key, image)| parse_platform_key(key).0 == name || super::has_id_or_digest(name, image))
+            .filter(|(key, image)| is_match(name, key, image))
             .min_by_key(|(key, _)| parse_platform_key(key).1 != architecture);
         let Some((_, image)) = found else { return Ok(None) };
         let path = self.rootfs_path(&image.rootfs);
         PinnedImage::open(image, path).context("open an imported image")
+    }
+
+    /// Whether [`Self::find`] can find `name`, and only among the images with a [deployed name](is_deployed_name).
+    pub(crate) fn is_deployed(&self, name: &str) -> Result<bool, Error> {
+        let mut images = self.images()?;
+        images.retain(|key, image| is_match(name, key, image));
+        Ok(!images.is_empty() && images.keys().all(|key| is_deployed_name(parse_platform_key(key).0)))
     }
 
     pub(super) fn images(&self) -> Result<Images, Error> {
@@ -215,6 +230,11 @@ impl Imported {
         let mut unreferenced = entries.iter().filter(|entry| !referenced.contains(&entry.path));
         unreferenced.try_for_each(|entry| files::remove_unless_pinned(&entry.path)).context(WRITE_CONTEXT)
     }
+}
+
+/// Whether `name` is the full name, the ID or the `name@digest` of an entry in the index.
+fn is_match(name: &str, key: &str, image: &Image) -> bool {
+    parse_platform_key(key).0 == name || super::has_id_or_digest(name, image)
 }
 
 /// Lists the archive's images for each architecture that it has in full. An exported index can name further platforms.

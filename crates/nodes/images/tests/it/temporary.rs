@@ -87,3 +87,21 @@ async fn an_account_gets_a_deployed_image_only_after_the_operator_has_imported_i
     host.import(&docker_archive(&["localhost/app:1"], &[&layer("a", 1)])).unwrap();
     assert!(host.attach("web-alice", "localhost/app:1").await.is_some());
 }
+
+#[tokio::test]
+async fn a_test_cluster_gets_an_image_of_an_earlier_deploy_only_within_its_scope() {
+    const DEPLOYED: &str = "localhost/shop:0123456789ab";
+    const IN_SCOPE: &str = "localhost/loaded/shop:0123456789ab";
+    const SHARED: &str = "localhost/tool:1";
+    let host = TestHost::new(&[]);
+    for (name, file) in [(DEPLOYED, "a"), (IN_SCOPE, "b"), (SHARED, "c")] {
+        host.import(&docker_archive(&[name], &[&layer(file, 1)])).unwrap();
+    }
+    let id = host.attach("web", DEPLOYED).await.unwrap().id;
+    let host = host.with_pods(&[DEPLOYED, IN_SCOPE, SHARED, id.as_str()]);
+    for (name, is_allowed) in [(DEPLOYED, false), (id.as_str(), false), (IN_SCOPE, true), (SHARED, true)] {
+        assert!(host.attach("web", name).await.is_some(), "{name}");
+        assert_eq!(host.attach("ci-1", name).await.is_some(), is_allowed, "{name}");
+    }
+    assert!(host.pull("ci-1", DEPLOYED, &[]).await.unwrap_err().contains("may not pull the image"));
+}
