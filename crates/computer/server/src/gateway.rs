@@ -15,7 +15,7 @@ use crate::config::{CloudConfig, Config};
 use crate::listen::{Service, SharedPorts};
 use crate::renting::Market;
 use crate::ssh_gateway::BoundSshGateway;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use applications::names;
 use atproto::Url;
 use atproto::http::origin;
@@ -43,6 +43,18 @@ pub(super) fn bind_socket(state_dir: &Path) -> Result<OperatorSocket> {
         Ok(socket) => Ok(Some(Arc::new(socket))),
         Err(error) => tolerate_full_disk(Err(error)).map(|()| None),
     }
+}
+
+/// Fails if the workloads that the operator's tokens have deployed in an earlier run would start unconfined.
+pub(super) async fn check_stored_tokens(core: &Core) -> Result<()> {
+    let Some(reason) = core.config.reason_to_refuse_tokens() else { return Ok(()) };
+    match gateway::operator_has_tokens(core.storage.vault.clone()).await {
+        Ok(true) => bail!("the operator account has a token: {reason}"),
+        Ok(false) => {}
+        // A sealed vault must not prevent the start. The gateway still refuses each request with a token.
+        Err(error) => tracing::warn!(%error, "cannot check whether the operator account has a token"),
+    }
+    Ok(())
 }
 
 /// A gateway whose sockets are bound.
@@ -147,6 +159,7 @@ impl BoundGateway {
         // `gateway::Options` is non-exhaustive, so its services cannot be set in a struct expression.
         options.certificates = core.certificates.clone().filter(|_| terminates_tls);
         options.is_shared = core.config.is_shared();
+        options.reason_to_refuse_tokens = core.config.reason_to_refuse_tokens();
         options.issuers = core.config.issuers.clone();
         options.operator_info = core.config.operator_info.clone();
         options.atproto_relay = core.atproto_relay.as_ref().map(|relay| relay.router.subscribe());

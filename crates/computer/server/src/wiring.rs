@@ -194,6 +194,7 @@ impl Core {
         tasks: &mut TaskSet,
     ) -> Result<Controllers> {
         self.application.begin_startup();
+        crate::gateway::check_stored_tokens(self).await?;
         let is_drill = transfers::backups::is_drill(&*self.storage.store).await?;
         if is_drill {
             crate::drill::block_clusters(&self.api.client, shards).await?;

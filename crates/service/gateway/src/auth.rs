@@ -291,6 +291,10 @@ pub(crate) async fn authorize(
         return Err(session_ended());
     }
     let is_token = session.is_some_and(|session| !session.is_sign_in());
+    // Another replica may have created the token.
+    if session.is_some_and(Session::delegates_workloads) {
+        gateway.check_token_is_confined(did)?;
+    }
     if access == Access::Revoke && account.is_some() && !is_token {
         return Ok(account);
     }

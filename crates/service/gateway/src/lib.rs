@@ -70,6 +70,7 @@ pub use gateway_protocol::{INTERRUPTED_RESTORE_ANNOTATION, INTERRUPTION_LIFETIME
 pub use issuers::{InvalidIssuer, IssuerKind, IssuerReport, IssuerSettings, Issuers};
 pub use members::{FIRST_CREATED_AT_ANNOTATION, MemberAccess, first_creation_time};
 pub use methods::operator::{account_names, account_state};
+pub use operator_account::operator_has_tokens;
 pub use operator_info::OperatorInfo;
 pub use options::{Limits, Options};
 pub use policy::{AccessRules, SignInPolicy};

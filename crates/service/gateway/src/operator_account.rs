@@ -7,13 +7,30 @@ use crate::auth::Caller;
 use crate::cluster::name_of;
 use crate::limits::Lease;
 use crate::service::Gateway;
-use crate::sessions::Session;
+use crate::sessions::{Session, Sessions, account_key};
 use crate::{ApiAddress, ErrorKind, Result};
 use api::Cluster;
 use atproto::{Did, Handle};
+use jiff::Timestamp;
+use std::sync::Arc;
+use vault::Vault;
 
 /// The name that interfaces show in place of a handle.
 pub(crate) const NAME: &str = "operator";
+
+/// Whether the operator account has a token with which another party can run code on this host's nodes.
+pub async fn operator_has_tokens(vault: Arc<dyn Vault>) -> Result<bool> {
+    let sessions = Sessions::new(vault);
+    for path in sessions.credential_paths(&account_key(&Did::operator())).await? {
+        if let Some(session) = sessions.get(&path).await?
+            && session.delegates_workloads()
+            && session.expires_at > Timestamp::now()
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
 
 impl Caller {
     /// Whether the server's operator has signed in, and acts in their own account.
@@ -65,6 +82,17 @@ impl Caller {
 }
 
 impl Gateway {
+    /// Fails if `did` is the operator account, and this host would run the workloads of its tokens unconfined. A member
+    /// needs no such check, because such a host admits no other account.
+    pub(crate) fn check_token_is_confined(&self, did: &Did) -> Result<()> {
+        match &self.options.reason_to_refuse_tokens {
+            Some(reason) if did.is_operator() => {
+                Err(ErrorKind::Forbidden.with(format!("the operator account cannot use tokens: {reason}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if a new member of the operator account could not sign in. By default, only the operator can.
     pub(crate) async fn check_member_is_admitted(&self, did: &Did, handle: Option<&Handle>) -> Result<()> {
         match self.policy.check(did, handle).await {

@@ -49,6 +49,8 @@ pub struct Options {
     pub sweep_interval: Duration,
     /// Whether the gateway is set up for other people. Otherwise, it sweeps only once its rules admit an account.
     pub is_shared: bool,
+    /// Why the operator account may have no token that can run code, if this host cannot confine its VMs.
+    pub reason_to_refuse_tokens: Option<String>,
     /// Resource limits.
     pub limits: Limits,
     /// Enables renting nodes from the compute market.
@@ -96,6 +98,7 @@ impl Options {
             resolver,
             sweep_interval: Duration::from_secs(3600),
             is_shared: true,
+            reason_to_refuse_tokens: None,
             limits: Limits::default(),
             renting: None,
             agent_downloads: None,

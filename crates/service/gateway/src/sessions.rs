@@ -101,6 +101,11 @@ impl Session {
         self.is_sign_in() || self.registry.as_ref().is_some_and(|scope| scope.session_id.is_some())
     }
 
+    /// Whether it is a token that outlasts a sign-in, and may be able to deploy or to push an image.
+    pub(crate) fn delegates_workloads(&self) -> bool {
+        !self.ends_with_sign_in() && self.registry.as_ref().is_none_or(|scope| !scope.pull_only)
+    }
+
     /// A valid token is still refused while its account is denied.
     pub(crate) fn is_valid_for(&self, account: &Account) -> bool {
         if self.is_of_socket() {

@@ -71,6 +71,14 @@ impl Config {
     pub(crate) fn confines_accounts(&self) -> bool {
         self.max_local_nodes > 0 && self.providers.nodes.is_none() && !self.machines.allow_unconfined
     }
+
+    /// Returns why the operator account may have no token, if this host would run its workloads unconfined.
+    pub(crate) fn reason_to_refuse_tokens(&self) -> Option<String> {
+        if !self.confines_accounts() {
+            return None;
+        }
+        check_confinement().err().map(|error| format!("{error:#}"))
+    }
 }
 
 /// Fails if this host cannot confine the VMs of other people.

@@ -38,6 +38,7 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     let expires_at = expiry(&caller, ttl_seconds)?;
 
     let gateway = &caller.gateway;
+    gateway.check_token_is_confined(&caller.account.did)?;
     let _lock = gateway.lock_account(&caller.account.did).await;
     // A sign-out may have finished while this call waited.
     caller.revalidate().await?;

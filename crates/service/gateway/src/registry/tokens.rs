@@ -40,6 +40,8 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
         let session = session.ok_or_else(|| Error::invalid("endsWithSession needs a session, not a service token"))?;
         expires_at = expires_at.min(session.expires_at);
         scope.session_id = Some(session.id().to_owned());
+    } else if !pull_only {
+        caller.gateway.check_token_is_confined(&caller.account.did)?;
     }
     let (gateway, account) = (&caller.gateway, &caller.account);
     let _lock = gateway.lock_account(&account.did).await;

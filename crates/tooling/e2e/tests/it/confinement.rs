@@ -209,6 +209,24 @@ fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
         TestEnv::launched_by(artifacts.clone(), &WITHOUT_NAMESPACES, &flags)?.teardown()?;
     }
 
+    // The operator account gets no token that can run code, and a stored one prevents an unconfined start.
+    let mut env = TestEnv::launched_by(artifacts.clone(), &WITHOUT_NAMESPACES, &["--no-prepare"])?;
+    let create_token = ["token", "create", "ci", "--allow=deploy", "--cluster=shop"];
+    for line in [&create_token[..], &["registry", "token", "create", "ci"]] {
+        crate::copies::expect_error(env.run(line), "would run other people's VMs")?;
+    }
+    env.run(&["registry", "token", "create", "reader", "--pull-only"])?;
+    env.stop()?;
+    env.set_flags(&["--no-prepare", "--allow-unconfined-vms"]);
+    env.start()?;
+    env.run(&create_token)?;
+    env.stop()?;
+    env.set_flags(&["--no-prepare"]);
+    ensure!(env.start().is_err(), "an unconfined server has started with a token");
+    env.set_flags(&["--no-prepare", "--allow-unconfined-vms"]);
+    env.start()?;
+    env.teardown()?;
+
     // An edit cannot admit an account either, and the stored edit prevents an unconfined start.
     let user = User::create(&network, "user.test")?;
     let flags = ["--no-prepare", &plc, "--atproto-allow-network=127.0.0.0/8"];
