@@ -3,7 +3,7 @@
 use crate::cluster_settings::is_preview;
 use crate::objects::{self, Kind, MANAGED_BY_LABEL, MANAGER, Objects};
 use crate::releases::{Draft, History, Origin, Outcome, Record, SUBMISSION_ANNOTATION, Submission};
-use crate::secrets::{self, Secrets};
+use crate::secrets::{self, Secrets, Values};
 use crate::{Error, Settings};
 use api::Cluster;
 use controller_runtime::Client;
@@ -17,6 +17,9 @@ pub(super) struct Base {
     pub(super) history: Option<History>,
     /// The run of the pending release, if that is the base.
     pub(super) pending: Option<Submission>,
+    /// The secret values that the app has once its pending release has worked. `None` if no such release follows a
+    /// working one.
+    pub(super) pending_values: Option<Values>,
 }
 
 impl Base {
@@ -25,6 +28,7 @@ impl Base {
         let mut objects = current.clone();
         let mut history = None;
         let mut pending = None;
+        let mut unjudged = None;
         if let Some(deployment) = objects.get_mut(&(Kind::Deployment, app.to_owned())) {
             objects::check_editable(Kind::Deployment, app, deployment)?;
             let history = history.insert(History::read(client, deployment).await?);
@@ -32,7 +36,10 @@ impl Base {
             if history.base().number != history.current().number {
                 let trial = history.trial().unwrap_or_default();
                 trial.undo_scaling(deployment);
-                if settings.is_from_form && history.current().outcome != Outcome::Failed {
+                if history.current().outcome != Outcome::Failed {
+                    unjudged = Some(trial.clone());
+                }
+                if settings.is_from_form && unjudged.is_some() {
                     // The other services of that run would return to their earlier releases.
                     if trial.project.is_some() {
                         let message = format!("the project of {app} is being deployed; try again when that has ended");
@@ -53,11 +60,16 @@ impl Base {
         let last_working = history.as_ref().and_then(History::last_working);
         let secrets = Secrets::read(client, app, last_working).await?;
         let mut values = secrets.current_values(last_working);
-        if let Some(trial) = &pending
+        let mut pending_values = None;
+        if let Some(trial) = &unjudged
             && let Some(name) = &trial.secret
             && let Some(submitted) = secrets::read_values(client, app, name).await?
         {
-            values = Some(secrets::with_entries(values.unwrap_or_default(), &trial.changed_secrets, &submitted));
+            let working_values = values.clone().unwrap_or_default();
+            pending_values = Some(secrets::with_entries(working_values, &trial.changed_secrets, &submitted));
+            if pending.is_some() {
+                values.clone_from(&pending_values);
+            }
         }
         if let Some(values) = values {
             let name = secrets::shared_name(app);
@@ -70,7 +82,7 @@ impl Base {
                 secret["data"] = values.into();
             }
         }
-        Ok(Self { objects, secrets, history, pending })
+        Ok(Self { objects, secrets, history, pending, pending_values })
     }
 
     pub(super) fn has_working_release(&self) -> bool {

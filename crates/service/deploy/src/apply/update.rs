@@ -88,6 +88,17 @@ impl<'a> Update<'a> {
         self.get(&self.desired, kind)
     }
 
+    /// The template and the secret values of the release that the run replaces. Unlike [`Self::before`], that can be a
+    /// pending release.
+    pub(crate) fn replaced_release(&self) -> (&Value, secrets::Values) {
+        if let Some(history) = self.history()
+            && let Some(values) = &self.base.pending_values
+        {
+            return (&history.current().template, values.clone());
+        }
+        (&self.before(Kind::Deployment)["spec"]["template"], secrets::values_of(self.before(Kind::Secret)))
+    }
+
     pub(crate) fn template(&self) -> &Value {
         &self.after(Kind::Deployment)["spec"]["template"]
     }

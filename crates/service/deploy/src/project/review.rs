@@ -3,7 +3,7 @@
 use super::Plan;
 use crate::apply::Update;
 use crate::objects::{GIVEN_VARIABLES_ANNOTATION, Kind, PROJECT_LABEL, annotation, persistent_mounts, replaced_mount};
-use crate::{Error, command, name_of, secrets, text};
+use crate::{Error, command, name_of, text};
 use api::Cluster;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -94,17 +94,18 @@ fn check_unset_variables(update: &Update<'_>, cluster: &Cluster) -> Result<(), E
     if cluster.metadata.uid.is_none() || update.draft().is_some_and(|draft| draft.submission.replaces_source) {
         return Ok(());
     }
-    let given = annotation(&update.before(Kind::Deployment)["spec"]["template"], GIVEN_VARIABLES_ANNOTATION);
+    // A pending release counts, so that the result does not depend on how soon the controller judges it.
+    let (template, deployed_values) = update.replaced_release();
+    let given = annotation(template, GIVEN_VARIABLES_ANNOTATION);
     // A deleted service and a release of version 0.1.5 have only their values.
     let given: Option<Vec<String>> = serde_json::from_str(given).ok();
     let is_replaced = |key: &String| {
-        let deployed = text(&update.before(Kind::Secret)["data"][key]);
+        let deployed = deployed_values.get(key).map_or("", text);
         !deployed.is_empty() && deployed != text(&update.after(Kind::Secret)["data"][key])
     };
     let was_given = |name: &&String| given.as_ref().is_none_or(|given| given.contains(name));
     if let Some(file) = service.missing_env_files.iter().find(was_given) {
-        let mut keys: Vec<String> =
-            secrets::values_of(update.before(Kind::Secret)).into_iter().map(|(key, _)| key).collect();
+        let mut keys: Vec<String> = deployed_values.keys().cloned().collect();
         keys.retain(|key| !key.starts_with('.') && is_replaced(key));
         if !keys.is_empty() {
             return Err(Error::Conflict(format!(

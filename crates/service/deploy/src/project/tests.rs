@@ -1,7 +1,10 @@
 use super::*;
 use crate::hosts::tests::cluster;
 use crate::objects::{Objects, persistent_mounts};
+use crate::releases::History;
+use controller_runtime::FakeApi;
 use serde_json::json;
+use std::sync::Arc;
 
 fn plan(mut services: Value) -> Result<Plan, Error> {
     for service in services.as_array_mut().unwrap() {
@@ -108,4 +111,42 @@ fn a_run_removes_what_it_omits_but_keeps_a_variable_without_a_value() {
     assert!(container["securityContext"].is_null() && pod(&objects)["volumes"].is_null());
     let hosts: Vec<&str> = crate::hosts::hosts_of(&objects[&(Kind::Ingress, "web".to_owned())]).collect();
     assert_eq!(hosts, ["web.shop-1.apps.test", "b.test"]);
+}
+
+/// Returns the plan of a service with `MAIL: ${MAIL_:-}`, for this value of `MAIL_`.
+fn mail_plan(value: Option<&str>) -> Plan {
+    let variables = json!({"MAIL": value.unwrap_or_default()});
+    let mut service = json!({"name": "worker", "image": {"defaults": {}}, "variables": variables});
+    match value {
+        None => service["unsetVariables"] = json!({"MAIL_": ["MAIL"]}),
+        Some("") => {}
+        Some(_) => service["givenVariables"] = json!(["MAIL_"]),
+    }
+    plan(json!([service])).unwrap()
+}
+
+/// Deploys a [`mail_plan`], and records the outcome in place of the controller.
+async fn deploy_mail(client: &Client, value: &str, outcome: Outcome) {
+    mail_plan(Some(value)).deploy(client, client, &cluster(), false).await.unwrap();
+    let deployment = client.dynamic(Kind::Deployment.api_kind()).get(NAMESPACE, "worker").await.unwrap().unwrap();
+    let mut record = History::read(client, &deployment).await.unwrap().current().clone();
+    record.outcome = outcome;
+    record.store(client, &deployment).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_unset_variable_is_compared_with_the_newest_release_that_has_not_failed() {
+    for (working_value, newest_value, outcome, is_refused) in [
+        ("a", "", Outcome::Pending, false),
+        ("a", "", Outcome::Failed, true),
+        ("", "a", Outcome::Pending, true),
+        ("", "a", Outcome::Failed, false),
+    ] {
+        let client = Client::wildcard(Arc::new(FakeApi::default())).cluster("shop-1");
+        deploy_mail(&client, working_value, Outcome::Worked).await;
+        deploy_mail(&client, newest_value, outcome).await;
+        let error = mail_plan(None).preview(Some(&client), &cluster()).await.err().map(|error| error.to_string());
+        assert_eq!(error.is_some(), is_refused, "{newest_value:?} is {outcome:?}: {error:?}");
+        assert!(error.as_ref().is_none_or(|message| message.contains("lacks MAIL_;")), "{error:?}");
+    }
 }
