@@ -12,6 +12,7 @@ pub(crate) mod deploy;
 pub(crate) mod device_login;
 pub(crate) mod health;
 mod input_errors;
+mod input_value;
 pub(crate) mod jobs;
 pub(crate) mod kubeconfigs;
 pub(crate) mod members;
@@ -23,6 +24,7 @@ pub(crate) mod trust;
 pub(crate) mod vms;
 
 use self::input_errors::invalid_field;
+use self::input_value::InputValue;
 use crate::auth::Caller;
 use crate::cluster::ClusterName;
 use crate::service::Gateway;
@@ -116,17 +118,13 @@ impl Input {
         reason = "`read_charged` has reserved the input, or the call is anonymous and small"
     )]
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T> {
-        match self {
+        let input = match self {
             Self::Query(query) => {
-                let parameters = serde_urlencoded::Deserializer::new(url::form_urlencoded::parse(query.as_bytes()));
-                serde_path_to_error::deserialize(parameters).map_err(|error| invalid_field(error.path(), error.inner()))
+                InputValue::Query(url::form_urlencoded::parse(query.as_bytes()).into_owned().collect())
             }
-            Self::Json(body) => {
-                // Parsing in two steps keeps line and column numbers out of the messages about fields.
-                let fields: Value = serde_json::from_slice(body).map_err(Error::invalid)?;
-                serde_path_to_error::deserialize(fields).map_err(|error| invalid_field(error.path(), error.inner()))
-            }
-        }
+            Self::Json(body) => InputValue::Json(serde_json::from_slice(body).map_err(Error::invalid)?),
+        };
+        serde_path_to_error::deserialize(input).map_err(invalid_field)
     }
 
     /// Parses the `name` field.

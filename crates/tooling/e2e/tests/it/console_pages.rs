@@ -29,8 +29,8 @@ fn errors_name_the_field_and_have_a_form_without_commands() -> Result<()> {
         ("setImageRetention", json!({"keep": 1_u64 << 40}), "keep must be a whole number from 0 to 4294967295"),
         ("setImageRetention", json!({"keep": 1e30}), "keep must be a whole number from 0 to 4294967295"),
         ("setImageRetention", json!({"keep": -1}), "keep must be a whole number from 0 to 4294967295"),
-        ("setImageRetention", json!({"dryRun": 1}), "dryRun: invalid type: integer `1`, expected a boolean"),
-        ("getJob", job, "tailLines is too large"),
+        ("setImageRetention", json!({"dryRun": 1}), "dryRun must be true or false"),
+        ("getJob", job, "tailLines must be a whole number from 0 to 4294967295"),
     ] {
         assert_eq!(refusal(method, input)?["message"], message);
     }
