@@ -50,8 +50,12 @@ pub(super) fn ports(config: &Config, api_port: u16) -> Vec<Target> {
     {
         let is_reachable = |address: &std::net::SocketAddr| !address.ip().is_loopback() || probe::is_localhost(domain);
         for address in ingress.listen.iter().filter(|address| address.port() != 0 && is_reachable(address)) {
-            let shared_port = targets.first().filter(|_| gateway.listen == *address).map(|console| console.port);
-            targets.push(target("Ingresses", &wildcard_sample(domain), shared_port.unwrap_or(address.port())));
+            let shares_console_port = gateway.listen == *address;
+            let port = match targets.first() {
+                Some(console) if shares_console_port => console.port,
+                _ => address.port(),
+            };
+            targets.push(target("Ingresses", &wildcard_sample(domain), port));
         }
     }
     targets
