@@ -182,7 +182,8 @@ fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
     if !is_root() {
         test_support::skip!("needs root, because it creates a user namespace");
     }
-    let (artifacts, directory) = (Artifacts::from_environment()?, tempfile::tempdir()?);
+    let artifacts = Artifacts::from_environment()?;
+    let directory = tempfile::tempdir()?;
     let run = |line: &str| -> Result<String> {
         let mut command = Command::new("timeout");
         command.arg("60").args(WITHOUT_NAMESPACES).arg(&artifacts.program).args(line.split(' '));
@@ -190,7 +191,8 @@ fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
         Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
     };
     let network = e2e::gateway::local_network()?;
-    let (gateway, plc) = ("--allow-anyone", format!("--plc-url={}", network.plc_url()));
+    let gateway = "--allow-anyone";
+    let plc = format!("--plc-url={}", network.plc_url());
     let bidder = format!(
         "bidder run --cpus=1 --memory=1Gi --disk=20Gi --local-repository=127.0.0.1:0 --link-relay={}",
         network.relay_url()
@@ -245,7 +247,8 @@ fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
 
 #[test]
 fn flags_select_qemu_and_the_accelerator() -> Result<()> {
-    let (artifacts, directory) = (Artifacts::from_environment()?, tempfile::tempdir()?);
+    let artifacts = Artifacts::from_environment()?;
+    let directory = tempfile::tempdir()?;
     let run = |line: &str| -> Result<String> {
         let mut command = Command::new(&artifacts.program);
         command.args(line.split(' ')).arg("--agent").arg(&artifacts.agent).current_dir(directory.path());
