@@ -113,8 +113,8 @@ impl Gateway {
             return Ok(());
         }
         Err(ErrorKind::Forbidden.with(
-            "only the operator can sign in to this server, so nobody could accept the invitation; first run `serve` with \
-             --allow-account HANDLE or --issuers-file FILE",
+            "only the operator can sign in to this server, so no other user could accept the invitation; first run \
+             `serve` with --allow-account HANDLE or --issuers-file FILE",
         ))
     }
 }

@@ -1,7 +1,7 @@
 //! The identity of the requests on the gateway's Unix socket. Each is a command-line sign-in of the operator account.
 //!
-//! A user who can open the socket can also read the server's keys, so it needs no credential and has no rate limits. The
-//! identity is an extension of the request, which no header can set.
+//! A user who can open the socket can also read the server's keys, so it needs no credential and has no rate limits.
+//! The identity is an extension of the request, which no header can set.
 
 use crate::Result;
 use crate::limits::address_key;
