@@ -1,6 +1,8 @@
 use super::*;
 use crate::hosts::tests::cluster;
-use serde_json::json;
+use crate::objects::CONTAINER;
+use crate::short_names;
+use serde_json::{Value, json};
 
 const LONG_AGO: &str = "2026-01-01T00:00:00Z";
 const NOW: &str = "2026-01-01T01:00:00Z";
