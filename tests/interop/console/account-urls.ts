@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { input, openOtherBrowser, runScenario } from "./harness.ts";
+import { input, openOtherBrowser } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import { button, checkPage, field, heading, link, openTab, row, signIn, submitDialog, waitForText } from "./steps.ts";
 
 /** `invitation` gives the role edit in shop, and continues to `/#/clusters/shop/apply`. */
@@ -87,9 +88,8 @@ async function writeAfterOtherSignIn(page: Page, ownersPage: Page) {
   await waitForText(page.getByRole("alert"), `You are not a member of ${memberDid}`);
 }
 
-await runScenario(
+await runAsUser(
   async (page) => {
-    await signIn(page);
     await useTwoAccounts(page);
     await signInAgain(page);
     await writeAfterOtherSignIn(page, await removeMember(page));

@@ -3,8 +3,20 @@
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
 import { REFUSALS, deploySite, fillForm, openApp, setVariable, waitForRelease, waitForSite } from "./app-steps.ts";
-import { runScenario } from "./harness.ts";
-import { IMAGE, assertFitsScreen, button, card, checkPage, deployChange, field, link, row, signIn, submitDialog, waitForText } from "./steps.ts";
+import { runAsUser } from "./signed-in.ts";
+import {
+  IMAGE,
+  assertFitsScreen,
+  button,
+  card,
+  checkPage,
+  deployChange,
+  field,
+  link,
+  row,
+  submitDialog,
+  waitForText,
+} from "./steps.ts";
 
 async function keepSecret(page: Page) {
   await button(page, "Change TOKEN").click();
@@ -79,8 +91,7 @@ async function deployWorker(page: Page, url: URL) {
   await waitForText(card(page, "Container"), "That of the image");
 }
 
-await runScenario(async (page) => {
-  await signIn(page);
+await runAsUser(async (page) => {
   const container = { Memory: "48", CPUs: "0.05", "Health path": "/index.html" };
   const url = await deploySite(page, { Variables: "A=1", "Secret variables": "TOKEN=first", ...container });
   await openApp(page, 1);

@@ -2,12 +2,12 @@
 
 import assert from "node:assert/strict";
 import { REFUSALS, deploySite, listObjects, openApp, setVariable, waitForRelease, waitForSite } from "./app-steps.ts";
-import { runScenario } from "./harness.ts";
-import { button, card, checkPage, deployChange, field, link, row, signIn, submitDialog, waitForText } from "./steps.ts";
+import { runAsUser } from "./signed-in.ts";
+import { button, card, checkPage, deployChange, field, link, row, submitDialog, waitForText } from "./steps.ts";
 
-await runScenario(async (page) => {
-  await signIn(page);
-  const url = await deploySite(page, { "Secret variables": "TOKEN=first", Volumes: "/data 16Mi", "Short name": "shop" });
+await runAsUser(async (page) => {
+  const fields = { "Secret variables": "TOKEN=first", Volumes: "/data 16Mi", "Short name": "shop" };
+  const url = await deploySite(page, fields);
   await openApp(page, 1);
 
   await setVariable(page, "TOKEN", "visible");

@@ -3,8 +3,19 @@
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
 import { REFUSALS, call, deploySite, openApp, setVariable, waitForRelease, waitForSite } from "./app-steps.ts";
-import { runScenario } from "./harness.ts";
-import { button, card, checkPage, deployChange, downloadKubeconfig, heading, link, row, signIn, submitDialog, waitForText } from "./steps.ts";
+import { runAsUser } from "./signed-in.ts";
+import {
+  button,
+  card,
+  checkPage,
+  deployChange,
+  downloadKubeconfig,
+  heading,
+  link,
+  row,
+  submitDialog,
+  waitForText,
+} from "./steps.ts";
 
 const APP_PAGE = "/#/apps/busybox/busybox";
 
@@ -60,9 +71,8 @@ async function stop(page: Page) {
   await waitForRelease(page, 3);
 }
 
-await runScenario(
+await runAsUser(
   async (page) => {
-    await signIn(page);
     const url = await deploySite(page, { Variables: "A=first" });
     await openApp(page, 1);
     await crash(page);

@@ -3,8 +3,9 @@
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
 import { REFUSALS, fillForm, listObjects, openApp } from "./app-steps.ts";
-import { runScenario, until } from "./harness.ts";
-import { IMAGE, button, card, checkPage, deployChange, field, row, signIn, submitDialog, waitForText } from "./steps.ts";
+import { until } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
+import { IMAGE, button, card, checkPage, deployChange, field, row, submitDialog, waitForText } from "./steps.ts";
 
 async function deployWorker(page: Page, volumes: string) {
   await page.goto("/#/deploy");
@@ -37,9 +38,8 @@ async function expand(page: Page) {
 
 const listClaims = (page: Page) => listObjects(page, "db/api/v1/persistentvolumeclaims");
 
-await runScenario(
+await runAsUser(
   async (page) => {
-    await signIn(page);
     await deployWorker(page, "/data 32Mi, /logs");
     await openApp(page, 1);
     await row(page, "/data", "32 MiB").waitFor();

@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { join } from "node:path";
 import type { Page } from "playwright-core";
-import { input, runScenario, screenshot, until } from "./harness.ts";
+import { input, screenshot, until } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import {
   assertFitsScreen,
   button,
@@ -16,7 +17,6 @@ import {
   link,
   openTab,
   row,
-  signIn,
   submitDialog,
   tabTo,
   waitForText,
@@ -97,9 +97,8 @@ async function restoreDeletedClusterWithKeyboardOnPhone(page: Page) {
   await expectCopy(page, "dev");
 }
 
-await runScenario(
+await runAsUser(
   async (page) => {
-    await signIn(page);
     await createCluster(page, "dev");
     const kubectl = await downloadKubeconfig(page);
     await kubectl("create", "service", "clusterip", "web", "--tcp=80");

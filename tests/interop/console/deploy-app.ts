@@ -3,7 +3,8 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { input, runScenario, until } from "./harness.ts";
+import { input, until } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import {
   IMAGE,
   MARKUP,
@@ -17,7 +18,6 @@ import {
   link,
   openTab,
   row,
-  signIn,
   submitDialog,
   waitForText,
 } from "./steps.ts";
@@ -154,8 +154,7 @@ async function rollBackBrokenEdit(page: Page, url: URL, deployment: string) {
 /** A controller can write a status just before the editor saves, which then tries again. */
 const EXPECTED_ERRORS = [/status of 409.*updateObject/, /status of 400.*deployImage/];
 
-await runScenario(async (page) => {
-  await signIn(page);
+await runAsUser(async (page) => {
   const url = await deploy(page);
   await editVariable(page, url);
   await scale(page);

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { runScenario } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import {
   IMAGE,
   type Kubectl,
@@ -15,7 +15,6 @@ import {
   heading,
   link,
   openTab,
-  signIn,
 } from "./steps.ts";
 
 /** Strings that some version of YAML reads as another type, unless the editor quotes them. */
@@ -73,8 +72,7 @@ async function keepUnsavedEdit(page: Page, kubectl: Kubectl) {
   assert.deepEqual(saved, { ...data, colour: "green" });
 }
 
-await runScenario(async (page) => {
-  await signIn(page);
+await runAsUser(async (page) => {
   await createCluster(page, "dev");
   const kubectl = await downloadKubeconfig(page);
   await saveOctalModes(page, kubectl);

@@ -1,13 +1,13 @@
 // Opens the page of an app whose Pods are ready, but whose URL fails until its Service is repaired.
 
 import { execFileSync } from "node:child_process";
-import { input, runScenario } from "./harness.ts";
-import { button, card, checkPage, signIn, waitForText } from "./steps.ts";
+import { input } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
+import { button, card, checkPage, waitForText } from "./steps.ts";
 
 const { repair } = input as typeof input & { repair: string[] };
 
-await runScenario(async (page) => {
-  await signIn(page);
+await runAsUser(async (page) => {
   await page.goto("/#/apps/shop/shop");
   await waitForText(card(page, "Rollout").getByRole("alert"), "responds with 503");
   await checkPage(page, "failed");

@@ -5,8 +5,9 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import type { Page, Route } from "playwright-core";
-import { input, runScenario } from "./harness.ts";
-import { IMAGE, button, checkPage, field, link, openTab, row, signIn, submitDialog, waitForText } from "./steps.ts";
+import { input } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
+import { IMAGE, button, checkPage, field, link, openTab, row, submitDialog, waitForText } from "./steps.ts";
 
 /** The ID of a backup of the public cluster shop, from a time at which it was private. */
 const { backup } = input as typeof input & { backup: string };
@@ -106,9 +107,8 @@ async function restoreInPlace(page: Page) {
   assert.doesNotMatch(await row(page, "shop", "Complete").innerText(), new RegExp(undoBackup));
 }
 
-await runScenario(
+await runAsUser(
   async (page) => {
-    await signIn(page);
     await link(page, "shop").click();
     await failExport(page);
     await refuseInput(page);

@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { runScenario, screenshot, until } from "./harness.ts";
+import { screenshot, until } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import {
   type Kubectl,
   MARKUP,
@@ -16,7 +17,6 @@ import {
   link,
   openTab,
   row,
-  signIn,
   submitDialog,
   waitForText,
 } from "./steps.ts";
@@ -155,8 +155,7 @@ async function deleteCluster(page: Page) {
 
 const EXPECTED_ERRORS = [/status of 400.*applyManifests/, /status of 40[03].*createCluster/, /ERR_INTERNET_DISCONNECTED/];
 
-await runScenario(async (page) => {
-  await signIn(page);
+await runAsUser(async (page) => {
   await createCluster(page, "dev");
   const kubectl = await downloadKubeconfig(page);
   await applyManifests(page, kubectl);

@@ -2,18 +2,8 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { runScenario } from "./harness.ts";
-import {
-  IMAGE,
-  applyObjects,
-  button,
-  createCluster,
-  downloadKubeconfig,
-  openTab,
-  row,
-  signIn,
-  waitForText,
-} from "./steps.ts";
+import { runAsUser } from "./signed-in.ts";
+import { IMAGE, applyObjects, button, createCluster, downloadKubeconfig, openTab, row, waitForText } from "./steps.ts";
 
 const PODS = 5000;
 const BATCH_PODS = 500;
@@ -41,8 +31,7 @@ async function assertResponsive(page: Page, description: string, steps: () => Pr
   assert(longestMs > 0 && longestMs < MAX_TASK_MS, `${description}: the longest task took ${longestMs} ms`);
 }
 
-await runScenario(async (page) => {
-  await signIn(page);
+await runAsUser(async (page) => {
   await createCluster(page, "dev");
   const kubectl = await downloadKubeconfig(page);
   const createBatch = (start: number) =>

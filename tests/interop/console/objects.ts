@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { runScenario, until } from "./harness.ts";
+import { until } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import {
   IMAGE,
   type Kubectl,
@@ -21,7 +22,6 @@ import {
   link,
   openTab,
   row,
-  signIn,
   submitDialog,
   waitForText,
 } from "./steps.ts";
@@ -200,8 +200,7 @@ async function listRouteAddress(page: Page, kubectl: Kubectl) {
 
 const EXPECTED_ERRORS = [/status of 400.*parseManifest/];
 
-await runScenario(async (page) => {
-  await signIn(page);
+await runAsUser(async (page) => {
   await createCluster(page, "dev");
   const kubectl = await downloadKubeconfig(page);
   await editCustomResource(page, kubectl);

@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { input, runScenario } from "./harness.ts";
+import { input } from "./harness.ts";
+import { runAsOperator } from "./signed-in.ts";
 import {
   assertRevoked,
   button,
@@ -14,20 +15,16 @@ import {
   link,
   openTab,
   row,
-  signInAsOperator,
   submitDialog,
   waitForText,
 } from "./steps.ts";
-
-const { signInLink } = input as typeof input & { signInLink: string };
 
 async function checkText(page: Page, name: string) {
   await checkPage(page, name);
   assert.doesNotMatch(await page.locator("body").innerText(), /NaN|undefined|Loading failed|did:local/, name);
 }
 
-await runScenario(async (page) => {
-  await signInAsOperator(page, signInLink);
+await runAsOperator(async (page) => {
   await createCluster(page, "dev");
   assert.equal(page.url(), `${input.origin}/?account=did:local:operator#/clusters/dev/overview`);
   await button(page, "Download kubeconfig").click();

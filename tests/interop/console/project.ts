@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { runScenario } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import {
   IMAGE,
   MARKUP,
@@ -16,7 +16,6 @@ import {
   link,
   row,
   sessionHeaders,
-  signIn,
   submitDialog,
   waitForText,
 } from "./steps.ts";
@@ -70,8 +69,7 @@ async function deployWithoutUrl(page: Page) {
   await waitForText(page, "mailer is unchanged");
 }
 
-await runScenario(async (page) => {
-  await signIn(page);
+await runAsUser(async (page) => {
   await submitProject(page);
   await openServices(page);
   await deployWithoutUrl(page);

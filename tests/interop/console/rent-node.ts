@@ -1,7 +1,8 @@
 // Vouches for a bidder, switches a cluster to the compute market, and follows the auction for its first node.
 
 import type { Page } from "playwright-core";
-import { runScenario, screenshot } from "./harness.ts";
+import { screenshot } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import {
   IMAGE,
   button,
@@ -14,7 +15,6 @@ import {
   link,
   openTab,
   row,
-  signIn,
   submitDialog,
   waitForText,
 } from "./steps.ts";
@@ -33,9 +33,8 @@ async function withdrawAndVouch(page: Page) {
   await link(page, "Clusters").click();
 }
 
-await runScenario(
+await runAsUser(
   async (page) => {
-    await signIn(page);
     // Signing in has just renewed the tokens, so their loss is simulated.
     await page.route("**/*.getSession", async (route) => {
       const session = (await (await route.fetch()).json()) as { market: object };

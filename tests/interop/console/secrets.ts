@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { runScenario, screenshot } from "./harness.ts";
+import { screenshot } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import {
   MARKUP,
   assertMarkupIsText,
@@ -15,7 +16,6 @@ import {
   openTab,
   row,
   sessionHeaders,
-  signIn,
   submitDialog,
   waitForText,
 } from "./steps.ts";
@@ -98,9 +98,8 @@ async function deleteVersions(page: Page) {
   await checkPage(page, "history");
 }
 
-await runScenario(
+await runAsUser(
   async (page) => {
-    await signIn(page);
     await createCluster(page, "dev");
     await openTab(page, "Secrets");
     await create(page);

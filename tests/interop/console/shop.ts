@@ -5,8 +5,9 @@ import { execFile } from "node:child_process";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
-import { TIMEOUT_MS, input, runScenario, until } from "./harness.ts";
-import { card, checkPage, fetchPage, link, row, signIn, waitForText } from "./steps.ts";
+import { TIMEOUT_MS, input, until } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
+import { card, checkPage, fetchPage, link, row, waitForText } from "./steps.ts";
 
 const { program, image } = input as typeof input & { program: string; image: string };
 
@@ -73,8 +74,7 @@ async function runShop(): Promise<void> {
   await browse(shop, 280, second(270));
 }
 
-await runScenario(async (page) => {
-  await signIn(page);
+await runAsUser(async (page) => {
   await runShop();
 
   await link(page, "App shop in shop").click();

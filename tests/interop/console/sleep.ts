@@ -1,7 +1,8 @@
 // Shows the address of an Ingress, enables sleep, and wakes the cluster. Its Pod fits no node, so no node starts.
 
 import assert from "node:assert/strict";
-import { runScenario, screenshot } from "./harness.ts";
+import { screenshot } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import {
   IMAGE,
   button,
@@ -11,12 +12,10 @@ import {
   openTab,
   row,
   sessionHeaders,
-  signIn,
   waitForText,
 } from "./steps.ts";
 
-await runScenario(async (page) => {
-  await signIn(page);
+await runAsUser(async (page) => {
   await createCluster(page, "shop");
   const kubectl = await downloadKubeconfig(page);
   await kubectl("create", "deployment", "web", `--image=${IMAGE}`, "--replicas=0");

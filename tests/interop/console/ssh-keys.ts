@@ -1,7 +1,8 @@
 // Adds two SSH keys on the SSH page, and deletes the second.
 
 import assert from "node:assert/strict";
-import { input, runScenario, screenshot } from "./harness.ts";
+import { input, screenshot } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import {
   MARKUP,
   assertMarkupIsText,
@@ -11,16 +12,14 @@ import {
   heading,
   link,
   row,
-  signIn,
   submitDialog,
   waitForText,
 } from "./steps.ts";
 
 const { publicKeys, fingerprint } = input as typeof input & { publicKeys: [string, string]; fingerprint: string };
 
-await runScenario(
+await runAsUser(
   async (page) => {
-    await signIn(page);
     await link(page, "SSH").click();
     await heading(page, "No SSH keys yet").waitFor();
     await waitForText(page, fingerprint);

@@ -3,7 +3,8 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { input, runScenario } from "./harness.ts";
+import { input } from "./harness.ts";
+import { runAsUser } from "./signed-in.ts";
 import {
   MARKUP,
   assertFitsScreen,
@@ -78,8 +79,7 @@ async function revokeAllAccess(page: Page) {
 // A poll can coincide with signing out everywhere.
 const EXPECTED_ERRORS = [/status of 403.*(getSession|list[A-Z]\w+)/];
 
-await runScenario(async (page) => {
-  await signIn(page);
+await runAsUser(async (page) => {
   await link(page, "Tokens").click();
   await row(page, "github", member, "deploy", "pr-*", "repository_id=7").waitFor();
   await createAndRevoke(page);

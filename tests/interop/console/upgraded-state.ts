@@ -1,12 +1,9 @@
 // The operator finds the clusters and apps that an earlier release has stored.
 
-import { input, runScenario } from "./harness.ts";
-import { card, link, row, signInAsOperator } from "./steps.ts";
+import { runAsOperator } from "./signed-in.ts";
+import { card, link, row } from "./steps.ts";
 
-const { signInLink } = input as typeof input & { signInLink: string };
-
-await runScenario(async (page) => {
-  await signInAsOperator(page, signInLink);
+await runAsOperator(async (page) => {
   for (const cluster of ["shop", "notes"]) {
     await card(page, "Clusters").getByRole("link", { name: cluster, exact: true }).waitFor();
   }
