@@ -6,6 +6,7 @@
 
 pub(crate) mod cookies;
 pub(crate) mod headers;
+pub(crate) mod local_user;
 pub(crate) mod origins;
 
 use crate::Clusters;

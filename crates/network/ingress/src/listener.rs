@@ -4,6 +4,7 @@
 //! of the tenant that its latest request named. Unassigned connections have a short timeout, and the oldest is closed
 //! when there are too many, so that silent connections cannot lock out other clients.
 
+use crate::access::local_user::LocalClient;
 use crate::context::Context;
 use crate::error::Error;
 use crate::limits::Permit;
@@ -34,6 +35,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The state of one client connection, which its requests share.
 pub(crate) struct Connection {
     pub(crate) peer: IpAddr,
+    /// Set if the cookies of private sites are bound to the client's user.
+    pub(crate) local_client: Option<LocalClient>,
     /// The cluster that the TLS handshake named. It is unset on a plain connection.
     pub(crate) tls_cluster: OnceLock<Arc<str>>,
     pub(crate) open_requests: watch::Sender<usize>,
@@ -51,6 +54,7 @@ impl Connection {
     fn new(context: &Context, peer: IpAddr, reset_switch: ResetSwitch) -> Self {
         Self {
             peer,
+            local_client: None,
             tls_cluster: OnceLock::new(),
             open_requests: watch::Sender::new(0),
             upstreams: context.replicas.as_ref().map(|replicas| Upstreams::new(replicas.owners.clone(), SERVICE, peer)),
@@ -103,7 +107,12 @@ pub(crate) async fn serve(context: Arc<Context>, listener: Listener) -> Result<(
     let acceptor = listener.acceptor("the ingress").with_drain(&context.drain);
     let mut unassigned = VecDeque::new();
     while let Some(socket) = shutdown.unless_triggered(ClientSocket::accept(acceptor, options.idle_timeout)).await {
-        let connection = Arc::new(Connection::new(&context, socket.peer, socket.reset_switch.clone()));
+        let mut connection = Connection::new(&context, socket.peer, socket.reset_switch.clone());
+        // A replica cannot tell the user of a forwarded request.
+        if !context.access.uses_https() && context.replicas.is_none() {
+            connection.local_client = socket.local_client();
+        }
+        let connection = Arc::new(connection);
         evict_oldest_if_full(&mut unassigned, options.max_unassigned_connections);
         unassigned.push_back(Arc::downgrade(&connection));
         let (context, tracked) = (context.clone(), context.drain.connection());

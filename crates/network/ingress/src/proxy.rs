@@ -112,7 +112,7 @@ async fn route(
         site = context.access.private_site(&cluster, is_sign_in || routes.covers(&destination))?;
         found_route = Some(route);
     }
-    let visit = match private::admit(context, site, &mut head, &target, is_plain).await? {
+    let visit = match private::admit(context, &connection, site, &mut head, &target, is_plain).await? {
         ControlFlow::Continue(visit) => visit,
         ControlFlow::Break(response) => return Ok(response.map(Either::Right)),
     };

@@ -1,5 +1,6 @@
 //! Accepts the TCP connections of clients, and closes those that stay silent.
 
+use crate::access::local_user::LocalClient;
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -28,6 +29,12 @@ impl ClientSocket {
         let (stream, reset_switch) = ResettingSocket::with_switch(stream);
         let idle_deadline = Box::pin(tokio::time::sleep(idle_timeout));
         Self { peer: peer.ip().to_canonical(), reset_switch, stream, idle_timeout, idle_deadline }
+    }
+
+    /// Returns the client's end of the connection, if that is on loopback.
+    pub(crate) fn local_client(&self) -> Option<LocalClient> {
+        let stream = self.stream.get_ref();
+        LocalClient::new(stream.peer_addr().ok()?, stream.local_addr().ok()?)
     }
 
     /// Waits for the first byte without consuming it, and returns whether it begins a TLS handshake.

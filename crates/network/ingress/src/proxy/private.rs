@@ -10,6 +10,7 @@ use super::https;
 use crate::access::{Grant, Site, Visit, cookies, headers, origins};
 use crate::context::Context;
 use crate::error::{Error, text_response};
+use crate::listener::Connection;
 use api::access::tickets::{Audience, CALLBACK_PATH, Subject, Visitor};
 use api::access::{CredentialKind, LINK_PATH, SECRET_HEADER};
 use bytes::Bytes;
@@ -40,6 +41,7 @@ pub(super) fn is_sign_in_path(path: &str) -> bool {
 /// to use plain HTTP.
 pub(super) async fn admit(
     context: &Context,
+    connection: &Connection,
     site: Option<Site>,
     head: &mut Parts,
     target: &Target,
@@ -47,7 +49,7 @@ pub(super) async fn admit(
 ) -> Result<Decision, Error> {
     let decision = match site {
         Some(site) => {
-            let request = Request { context, site, head, target, is_plain };
+            let request = Request { context, connection, site, head, target, is_plain };
             Box::pin(request.decide()).await?
         }
         // A link keeps working while its cluster is public, and its token must not reach the Pod.
@@ -64,6 +66,7 @@ pub(super) async fn admit(
 /// A request to a private cluster.
 struct Request<'a> {
     context: &'a Context,
+    connection: &'a Connection,
     site: Site,
     head: &'a Parts,
     target: &'a Target,
@@ -135,14 +138,25 @@ impl Request<'_> {
         }
         tickets.sort_by_key(|(name, _)| *name != cookies::MEMBER);
         let key = access.key().await?;
+        let scope = self.cookie_scope().await;
         for (_, ticket) in tickets {
-            let claim = key.verify(&self.site.object, Audience::Cookie(&self.target.host), ticket, Timestamp::now());
+            let claim = key.verify(&self.site.object, Audience::Cookie(&scope), ticket, Timestamp::now());
             let Some(subject) = claim.and_then(Subject::parse) else { continue };
             if let Some(visit) = self.visit_of(subject).await? {
                 return Ok(Some(visit));
             }
         }
         Ok(None)
+    }
+
+    /// The host name for which a cookie is signed, and the [user](crate::access::local_user) who may send it.
+    async fn cookie_scope(&self) -> String {
+        let host = &self.target.host;
+        let Some(client) = &self.connection.local_client else { return host.to_string() };
+        match client.uid().await {
+            Some(uid) => format!("{uid}@{host}"),
+            None => format!("unknown@{host}"),
+        }
     }
 
     async fn visit_of(&self, subject: Subject) -> Result<Option<Visit>, Error> {

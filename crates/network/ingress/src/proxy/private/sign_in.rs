@@ -162,7 +162,8 @@ impl Request<'_> {
     ) -> Result<String, Error> {
         let access = &self.context.access;
         let key = access.key().await?;
-        let ticket = key.sign(&self.site.object, Audience::Cookie(&self.target.host), &subject.to_string(), expires_at);
+        let scope = self.cookie_scope().await;
+        let ticket = key.sign(&self.site.object, Audience::Cookie(&scope), &subject.to_string(), expires_at);
         let mut lifetime_seconds = expires_at.as_second() - Timestamp::now().as_second();
         if name == cookies::LINK {
             lifetime_seconds += ENDED_LINK_LIFETIME.as_secs();
