@@ -304,7 +304,9 @@ async function checkMembers(): Promise<void> {
   await assert.rejects(call("removeMember", { member: pds.did }), /is not a member/);
   assert.deepEqual(await call("listMembers"), { members: [] });
   assert.deepEqual(await call("listMemberships"), { memberships: [] });
-  assert.deepEqual(await call("describeSignIn"), { issuers: [], atproto: true });
+  const { operatorOrigin, ...signInMethods } = await call<{ operatorOrigin: string }>("describeSignIn");
+  assert.match(operatorOrigin, /^http:\/\/console-\w+\.localhost:\d+$/);
+  assert.deepEqual(signInMethods, { issuers: [], atproto: true });
   const { id, url } = await call<{ id: string; url: string }>("createInvitation", { role: "view" });
   const invitation = url.split("/").at(-1);
   assert.equal((await call("getInvitation", { invitation })).owner, pds.did);

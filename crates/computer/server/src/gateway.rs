@@ -12,6 +12,7 @@ use crate::accounts::UsageReader;
 use crate::components::Core;
 use crate::config::gateway::{GatewayConfig, host_of, resolve_api_url, resolve_public_url};
 use crate::config::{CloudConfig, Config};
+use crate::listen::stable_port::{self, Ipv6Reservation};
 use crate::listen::{Service, SharedPorts};
 use crate::renting::Market;
 use crate::ssh_gateway::BoundSshGateway;
@@ -26,10 +27,10 @@ use owner_webhooks::OwnerWebhooks;
 use runtime::TaskSet;
 use server_base::accounts::OwnedAccounts;
 use server_base::files::{self, tolerate_full_disk};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::UnixListener;
 use transport::tcp::Listener;
 
 /// The operator's Unix socket. `None` if the disk had no room for its file.
@@ -60,6 +61,7 @@ pub(super) async fn check_stored_tokens(core: &Core) -> Result<()> {
 /// A gateway whose sockets are bound.
 pub(super) struct BoundGateway {
     listener: Listener,
+    reservation: Ipv6Reservation,
     socket: OperatorSocket,
     /// Whether the gateway serves HTTPS, and not plain HTTP on loopback or to a proxy.
     terminates_tls: bool,
@@ -84,23 +86,35 @@ impl BoundGateway {
     ) -> Result<Self> {
         let gateway = &config.gateway;
         let last_url = std::fs::read_to_string(config.state_dir.join(files::GATEWAY_URL));
-        let last_port = last_url.ok().and_then(|url| Url::parse(url.trim()).ok()?.port());
+        let last_port = match gateway.public_url {
+            Some(_) => None,
+            None => last_url.ok().and_then(|url| Url::parse(url.trim()).ok()?.port()),
+        };
         let shared = ports.open(Service::Gateway, gateway.listen);
         // Automatic certificates may be enabled only for the Ingresses, while a proxy serves the gateway.
         let is_behind_proxy = shared.is_none() && gateway.tls.is_none() && !gateway.trusted_proxies.is_empty();
         let terminates_tls = gateway.can_terminate_tls(config) && !is_behind_proxy;
-        let listener = match shared {
-            Some(shared) => shared,
-            None => Listener::from(bind_listener(gateway.listen, last_port.filter(|_| gateway.public_url.is_none()))?)
-                .with_drain(ports.drain.clone()),
+        let address = gateway.listen;
+        let has_own_url = gateway.public_url.as_ref().is_none_or(|url| origin(url) == format!("http://{address}"));
+        let serves_localhost_names = shared.is_none() && has_own_url && address.ip() == Ipv4Addr::LOCALHOST;
+        let (listener, reservation) = match shared {
+            Some(shared) => (shared, Ipv6Reservation::default()),
+            None => {
+                let (listener, reservation) = stable_port::bind(address, last_port, serves_localhost_names)
+                    .with_context(|| {
+                        format!("cannot listen on {address}; free the port, or change --gateway-listen")
+                    })?;
+                (Listener::from(listener).with_drain(ports.drain.clone()), reservation)
+            }
         };
-        let options = gateway_options(gateway, resolve_public_url(gateway, listener.local_addr()?)?);
+        let mut options = gateway_options(gateway, resolve_public_url(gateway, listener.local_addr()?)?);
+        options.serves_localhost_names = serves_localhost_names;
         if options.public_url.scheme() == "https" && !terminates_tls && gateway.trusted_proxies.is_empty() {
             tracing::warn!("all clients share the proxy's rate limit; pass its address as --gateway-trusted-proxy");
         }
         let api_url = resolve_api_url(gateway, api_address)?;
         let ssh = config.ssh.as_ref().map(|ssh| BoundSshGateway::bind(ssh, &config.state_dir)).transpose()?;
-        Ok(Self { listener, socket, terminates_tls, ssh, options, api_url })
+        Ok(Self { listener, reservation, socket, terminates_tls, ssh, options, api_url })
     }
 
     /// The gateway's settings, without the services that [`start`](Self::start) adds.
@@ -135,7 +149,8 @@ impl BoundGateway {
         webhooks: Arc<OwnerWebhooks>,
         tasks: &mut TaskSet,
     ) -> Result<gateway::Admission> {
-        let Self { listener, socket, terminates_tls, ssh, mut options, api_url } = self;
+        let Self { listener, reservation, socket, terminates_tls, ssh, mut options, api_url } = self;
+        reservation.keep_until(tasks.shutdown().clone());
         let (server, state_dir) = (&core.api.server, &core.config.state_dir);
         let component = core.application.component(names::GATEWAY).expect("a Gateway has this Component");
         component.report_address(names::GATEWAY, listener.local_addr()?);
@@ -199,17 +214,6 @@ fn download_dirs(state_dir: &Path) -> Vec<PathBuf> {
         }
     }
     directories
-}
-
-/// Binds to `address`. For port 0, tries `last_port` first, because cookies and saved logins are tied to the URL.
-fn bind_listener(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListener> {
-    if let Some(port) = last_port.filter(|_| address.port() == 0)
-        && let Ok(listener) = socket_handover::bind((address.ip(), port).into())
-    {
-        return Ok(listener);
-    }
-    socket_handover::bind(address)
-        .with_context(|| format!("cannot listen on {address}; free the port, or change --gateway-listen"))
 }
 
 fn gateway_options(config: &GatewayConfig, public_url: Url) -> gateway::Options {

@@ -14,7 +14,7 @@ use self::visitors::Visitors;
 use crate::components::Core;
 use crate::config::Config;
 use crate::exhausted_accounts::ExhaustedAccounts;
-use crate::listen::Service;
+use crate::listen::{Service, stable_port};
 use anyhow::{Context, Result};
 use api::Cluster;
 use apiserver::streams::TunnelHub;
@@ -25,7 +25,7 @@ use controller_runtime::Informers;
 use durable_files::AtomicFile;
 use gateway::IngressListener;
 use ingress::TenantDomains;
-use runtime::{BoxError, TaskSet};
+use runtime::{BoxError, Shutdown, TaskSet};
 use server_base::findings::Finding;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::Path;
@@ -78,10 +78,13 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
         ..configured
     };
     let (mut listeners, mut ports) = (Vec::new(), Vec::new());
+    let has_ipv6_listener = exposures.iter().any(|(_, address)| address.is_ipv6());
+    let serves_localhost_names = options.domain.rsplit('.').next() == Some("localhost");
     for (exposure, address) in &exposures {
+        let reserves_ipv6 = serves_localhost_names && !has_ipv6_listener && address.ip() == Ipv4Addr::LOCALHOST;
         let listener = match core.ports.open(Service::Ingress, *address) {
             Some(shared) => shared,
-            None => bind(*address, &core.config.state_dir.join(PORT_FILE))?.into(),
+            None => bind(*address, &core.config.state_dir.join(PORT_FILE), reserves_ipv6, tasks.shutdown())?.into(),
         };
         component.report_address(exposure, listener.local_addr()?);
         ports.push(listener.local_addr()?.port());
@@ -179,15 +182,11 @@ pub(crate) fn public_endpoints(config: &Config) -> Vec<SocketAddrV4> {
 }
 
 /// Binds an address. For port 0, it prefers the port in `port_file`, so that URLs survive a restart.
-fn bind(address: SocketAddr, port_file: &Path) -> Result<TcpListener> {
-    if address.port() == 0
-        && let Some(port) = std::fs::read_to_string(port_file).ok().and_then(|text| text.trim().parse::<u16>().ok())
-        && let Ok(listener) = socket_handover::bind((address.ip(), port).into())
-    {
-        return Ok(listener);
-    }
-    let listener = socket_handover::bind(address)
+fn bind(address: SocketAddr, port_file: &Path, reserves_ipv6: bool, shutdown: &Shutdown) -> Result<TcpListener> {
+    let last_port = std::fs::read_to_string(port_file).ok().and_then(|text| text.trim().parse().ok());
+    let (listener, reservation) = stable_port::bind(address, last_port, reserves_ipv6)
         .with_context(|| format!("cannot listen on {address}; free the port, or change --ingress-listen"))?;
+    reservation.keep_until(shutdown.clone());
     if address.port() == 0
         && let Err(error) = AtomicFile::new(port_file).write_if_changed(format!("{}\n", listener.local_addr()?.port()))
     {

@@ -8,6 +8,7 @@ mod plan;
 mod router;
 mod routes;
 mod shared;
+pub(crate) mod stable_port;
 
 pub(crate) use self::routes::Service;
 pub(crate) use self::shared::SharedPorts;

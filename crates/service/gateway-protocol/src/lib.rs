@@ -3,6 +3,7 @@
 mod backups;
 pub mod files;
 pub mod kubeconfig;
+pub mod proof;
 mod registry;
 pub mod ssh_keys;
 pub mod tokens;

@@ -17,6 +17,9 @@ pub const ACCOUNT_KEY_BYTES: usize = 16;
 /// page's own fragment follow the key.
 pub const SESSION_KEY_FRAGMENT: &str = "session-key=";
 
+/// The start of the name below `localhost` at which a gateway on 127.0.0.1 serves the operator's console.
+pub const OPERATOR_HOST_PREFIX: &str = "console-";
+
 /// The start of the repositories of `cluster load`. A token with the action `test` may push only to these.
 pub const LOADED_IMAGE_PREFIX: &str = "socialweb-test/";
 

@@ -233,7 +233,7 @@ async fn identify(gateway: &Gateway, parts: &Parts, nsid: Option<&str>) -> Resul
         Some(token) if token.starts_with(TOKEN_PREFIX) => (token.to_owned(), SessionKind::Cli),
         Some(token) if token.starts_with(api_tokens::TOKEN_PREFIX) => {
             let token = gateway.sessions.find_api_token(token).await?;
-            let token = token.ok_or_else(|| ErrorKind::Unauthorized.with("the token has expired or was revoked"))?;
+            let token = token.ok_or_else(token_ended)?;
             return Ok((token.did.clone(), Some(token)));
         }
         Some(token) => {
@@ -359,7 +359,11 @@ pub(crate) fn denied(reason: Denial) -> Error {
     })
 }
 
-fn session_ended() -> Error {
+pub(crate) fn token_ended() -> Error {
+    ErrorKind::Unauthorized.with("the token has expired or was revoked")
+}
+
+pub(crate) fn session_ended() -> Error {
     ErrorKind::Unauthorized.with("the session has ended; sign in again")
 }
 

@@ -16,6 +16,11 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 
+/// A link ends with its origin, because another program may have received it after the server stopped.
+fn link_key(gateway: &Gateway, secret: &str) -> String {
+    format!("{} {secret}", gateway.operator_site().origin)
+}
+
 /// `createConsoleLink`.
 pub(crate) async fn create(Call { caller, .. }: Call) -> Result<Value> {
     // Otherwise a stolen session could renew itself indefinitely.
@@ -25,8 +30,8 @@ pub(crate) async fn create(Call { caller, .. }: Call) -> Result<Value> {
     let gateway = &caller.gateway;
     let secret = atproto::random_token();
     let expires_at = Timestamp::now() + LOGIN_TIMEOUT;
-    gateway.console_links.insert(&secret, Ipv4Addr::LOCALHOST.into(), ()).await?;
-    let mut url = gateway.site.url("/");
+    gateway.console_links.insert(&link_key(gateway, &secret), Ipv4Addr::LOCALHOST.into(), ()).await?;
+    let mut url = gateway.operator_site().url("/");
     url.set_fragment(Some(&format!("sign-in={secret}")));
     let apps_port = gateway.options.ingress_listener.as_ref().map(|listener| listener.address.port());
     Ok(omit_nulls(json!({"url": url, "expiresAt": datetime(expires_at), "appsPort": apps_port})))
@@ -34,7 +39,7 @@ pub(crate) async fn create(Call { caller, .. }: Call) -> Result<Value> {
 
 /// Exchanges a link's secret for a session. Returns the response of `POST /oauth/login`.
 pub(crate) async fn redeem(gateway: &Gateway, parts: &Parts, secret: &Secret, return_url: &Url) -> Result<Response> {
-    gateway.console_links.remove(secret.expose()).await?.ok_or_else(|| {
+    gateway.console_links.remove(&link_key(gateway, secret.expose())).await?.ok_or_else(|| {
         ErrorKind::LoginNotFound
             .with("the link was used or has expired; run `socialweb-computer console` on the server for a new one")
     })?;

@@ -11,14 +11,14 @@ use crate::methods::{AnonymousCall, Call, Input};
 use crate::routes::{self, Handler, MAX_BODY_BYTES};
 use crate::service::Gateway;
 use crate::{
-    Error, ErrorKind, Result, atproto_relay, audit, console, forwarding, output, proxy, renting, sign_in, ssh,
-    subscription, transfers,
+    Error, ErrorKind, Result, atproto_relay, audit, console, forwarding, operator_site, output, proxy, renting,
+    sign_in, ssh, subscription, token_proof, transfers,
 };
 use atproto::Did;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::response::{IntoResponse, Response};
 use gateway_protocol::{version, wire_messages};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -86,6 +86,9 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         gateway.check_rate(address, &parts)?;
         return ssh::serve(&gateway, parts, body).await;
     }
+    if token_proof::is_route(&gateway, parts.uri.path()) {
+        return token_proof::serve(&gateway, &parts).await;
+    }
     if image_registry::api::is_route(parts.uri.path()) {
         return Ok(crate::registry::serve(&gateway, address, parts, body).await);
     }
@@ -105,10 +108,15 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         return Ok(([(header::ALLOW, route.method.as_str())], error).into_response());
     }
     if route.is_authenticated() || route.method == Method::POST {
-        gateway.site.check_origin(&parts.headers)?;
+        gateway.site_of(&parts.headers).check_origin(&parts.headers)?;
     }
     if matches!(route.handler, Handler::Terminal | Handler::Exec | Handler::Export | Handler::Import) {
         audit::set_target(&parts, &Input::query(&parts));
+    }
+    if matches!(route.handler, Handler::Console | Handler::VisitorSignIn)
+        && let Some(redirect) = gateway.redirect_to_default_site(&parts)
+    {
+        return Ok(redirect);
     }
     let limits = &gateway.options.limits;
     match route.handler {
@@ -177,11 +185,9 @@ fn not_found() -> Error {
 
 fn serve_asset(gateway: &Gateway, parts: &Parts) -> Result<Response> {
     let asset = console::asset(parts.uri.path()).ok_or_else(not_found)?;
-    // Cookies and the OAuth callback work only at the public URL.
-    if !gateway.site.is_canonical_host(&parts.headers) {
-        let mut url = gateway.site.url(parts.uri.path());
-        url.set_query(parts.uri.query());
-        return Ok(Redirect::temporary(url.as_str()).into_response());
+    // Cookies and the OAuth callback work only at a site's own URL.
+    if !gateway.site_of(&parts.headers).is_canonical_host(&parts.headers) {
+        return Ok(operator_site::redirect(&gateway.site, parts));
     }
     let etag = format!("\"{}\"", atproto::sha256_base64url(asset.body));
     let headers =

@@ -6,6 +6,7 @@
 
 use crate::methods::Call;
 use crate::service::Gateway;
+use crate::sessions::SessionKind;
 use crate::transfers::Export;
 use crate::{Error, ErrorKind, Result};
 use axum::response::Response;
@@ -42,8 +43,12 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     let name = input.cluster_name()?;
     let ticket = atproto::random_token();
     let gateway = caller.gateway.clone();
+    // A script that another program has left at the public origin must not get the operator's archive.
+    let is_operator_browser = caller.user().is_operator()
+        && caller.session.as_ref().is_some_and(|session| session.kind == SessionKind::Browser);
+    let site = if is_operator_browser { gateway.operator_site() } else { &gateway.site };
     // The ticket is in the query, which the gateway does not log.
-    let mut url = gateway.site.url(PATH);
+    let mut url = site.url(PATH);
     url.query_pairs_mut().append_pair("account", caller.account.did.as_str()).append_pair("ticket", &ticket);
     let export = Export::start(caller, name).await?;
     gateway.export_links.insert(ticket.clone(), export);

@@ -146,7 +146,7 @@ impl Subject {
 
 async fn create_account(gateway: &Arc<Gateway>, parts: &Parts) -> Result<()> {
     gateway.site.check_host(&parts.headers)?;
-    gateway.site.check_origin(&parts.headers)?;
+    gateway.site_of(&parts.headers).check_origin(&parts.headers)?;
     let route = routes::find(parts.uri.path());
     let access = match route.map(|route| &route.handler) {
         Some(Handler::Method { access, .. }) => *access,

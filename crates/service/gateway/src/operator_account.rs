@@ -107,9 +107,13 @@ impl Gateway {
         }
     }
 
+    pub(crate) fn admits_other_accounts(&self) -> bool {
+        self.policy.rules().admits_atproto_accounts() || self.options.issuers.has_rules()
+    }
+
     /// Fails if the sign-in policy admits no user who could accept an invitation.
     pub(crate) fn check_anyone_is_admitted(&self) -> Result<()> {
-        if self.policy.rules().admits_atproto_accounts() || self.options.issuers.has_rules() {
+        if self.admits_other_accounts() {
             return Ok(());
         }
         Err(ErrorKind::Forbidden.with(

@@ -20,6 +20,8 @@ use transport::owners::Owners;
 pub struct Options {
     /// The origin at which users reach the gateway: HTTPS, or HTTP on `127.0.0.1` or `[::1]`.
     pub public_url: Url,
+    /// Whether every name below `localhost` reaches this gateway on the port of `public_url`, and no other program.
+    pub serves_localhost_names: bool,
     /// The certificate to serve. Without it and without `certificates`, the listener serves plain HTTP.
     pub tls: Option<TlsFiles>,
     /// Provides the certificate for the host of `public_url`, if `tls` is not set.
@@ -84,6 +86,7 @@ impl Options {
     pub fn new(public_url: Url, resolver: ResolverOptions) -> Self {
         Self {
             public_url,
+            serves_localhost_names: false,
             tls: None,
             certificates: None,
             owners: None,

@@ -122,7 +122,7 @@ fn holding(body: api::Body, permit: Arc<Permit>) -> api::Body {
 async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result<(Arc<Caller>, Registry, Permit)> {
     gateway.check_rate(address, parts)?;
     gateway.check_host(parts)?;
-    gateway.site.check_origin(&parts.headers)?;
+    gateway.site_of(&parts.headers).check_origin(&parts.headers)?;
     let unauthorized = || {
         ErrorKind::Unauthorized.with(
             "the registry token is missing, expired or revoked; run `socialweb login` and `registry install-helper`, or \

@@ -42,6 +42,8 @@ const RECOUNT_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Gateway<C: ?Sized = dyn ControlPlane> {
     pub(crate) options: Options,
     pub(crate) site: Site,
+    /// Set if the operator's console is not at the public URL.
+    pub(crate) own_operator_site: Option<Site>,
     pub(crate) control_plane: Arc<C>,
     pub(crate) shutdown: Shutdown,
     pub(crate) resolver: Resolver,
@@ -186,6 +188,7 @@ impl<C: AccountDirectory + ?Sized> Gateway<C> {
             sign_ins: PendingLogins::new(vault.clone(), SIGN_INS_PREFIX, &options.limits),
             issuer_sign_ins: PendingLogins::new(vault.clone(), ISSUER_SIGN_INS_PREFIX, &options.limits),
             console_links: PendingLogins::new(vault.clone(), CONSOLE_LINKS_PREFIX, &options.limits),
+            own_operator_site: crate::operator_site::generate(&options),
             started_at: jiff::Timestamp::now(),
             device_logins: PendingLogins::new(vault, DEVICE_LOGINS_PREFIX, &options.limits),
             address_rates: RateLimiter::new(options.limits.requests_per_second),

@@ -181,6 +181,19 @@ impl Sessions {
         self.find_below(SESSIONS_PREFIX, TOKEN_PREFIX, without_selection(token)).await
     }
 
+    /// Returns the hash of the session or API token that starts with `token_start`, and whose hash starts with `id`.
+    pub(crate) async fn find_hash(&self, token_start: &str, id: &str) -> Result<Option<String>> {
+        for (token_prefix, path_prefix) in
+            [(TOKEN_PREFIX, SESSIONS_PREFIX), (api_tokens::TOKEN_PREFIX, api_tokens::PATH_PREFIX)]
+        {
+            let Some(key) = account_key_after(token_prefix, token_start) else { continue };
+            let directory = format!("{path_prefix}{key}/");
+            let paths = self.vault.list(&format!("{directory}{id}")).await?;
+            return Ok(paths.first().and_then(|path| path.strip_prefix(&directory)).map(str::to_owned));
+        }
+        Ok(None)
+    }
+
     async fn find_below(&self, path_prefix: &str, token_prefix: &str, token: &str) -> Result<Option<Session>> {
         let Some(key) = account_key_after(token_prefix, token) else { return Ok(None) };
         self.get(&session_path(path_prefix, key, token)).await

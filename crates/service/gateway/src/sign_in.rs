@@ -150,7 +150,7 @@ pub(crate) async fn start(AnonymousCall { gateway, address, input }: AnonymousCa
         return_to: Option<String>,
     }
     let Login { handle, issuer, link, return_to } = input.parse()?;
-    let return_url = gateway.site.return_url(return_to.as_deref().unwrap_or("/"));
+    let return_url = gateway.site_of(&parts.headers).return_url(return_to.as_deref().unwrap_or("/"));
     let return_url = return_url.ok_or_else(|| Error::invalid("returnTo must be a short path on this gateway"))?;
     let headers = &parts.headers;
     let handle = match (handle, issuer, link) {

@@ -49,6 +49,6 @@ impl Gateway {
         if is_from_socket(&parts.extensions) {
             return Ok(());
         }
-        self.site.check_host(&parts.headers)
+        self.site_of(&parts.headers).check_host(&parts.headers)
     }
 }

@@ -92,7 +92,7 @@ pub(crate) fn is_route(path: &str) -> bool {
 /// Serves `GET /keys`, `POST /keys` and `DELETE /keys/RKEY` for a browser or command-line session.
 pub(crate) async fn serve(gateway: &Arc<Gateway>, parts: Parts, body: Body) -> Result<Response> {
     gateway.check_host(&parts)?;
-    gateway.site.check_origin(&parts.headers)?;
+    gateway.site_of(&parts.headers).check_origin(&parts.headers)?;
     let disabled = || {
         ErrorKind::NotFound.with("this gateway has no SSH server").with_cli_hint("; its operator can pass --ssh-listen")
     };

@@ -56,7 +56,8 @@ fn ssh_command(link: &ConsoleLink) -> Option<String> {
     if link.url.scheme() != "http" {
         return None;
     }
-    let host = link.url.host_str()?;
+    // Only browsers are sure to resolve a name below `localhost`.
+    let host = if link.url.domain().is_some() { "127.0.0.1" } else { link.url.host_str()? };
     let ports = link.url.port_or_known_default().into_iter().chain(link.apps_port);
     let forwards: Vec<String> = ports.map(|port| format!("-L {port}:{host}:{port}")).collect();
     Some(format!("ssh -N {} USER@SERVER", forwards.join(" ")))

@@ -124,7 +124,7 @@ pub async fn call(request: RequestBuilder) -> Result<Value> {
 }
 
 /// Converts an error response, which is a Kubernetes Status or an XRPC error, to its message.
-async fn check(sent: reqwest::Result<Response>) -> Result<Response> {
+async fn check(sent: Result<Response>) -> Result<Response> {
     let response = sent.map_err(connection_error)?;
     let status = response.status();
     if status.is_success() {
@@ -143,9 +143,10 @@ async fn check(sent: reqwest::Result<Response>) -> Result<Response> {
 }
 
 /// The server finishes or undoes an operation whose client is gone, so only a failed connect has a known result.
-fn connection_error(error: reqwest::Error) -> anyhow::Error {
-    if !error.is_request() || error.is_connect() || error.is_body() {
-        return anyhow::Error::from(error).context("the connection to the server failed");
+fn connection_error(error: anyhow::Error) -> anyhow::Error {
+    let may_have_arrived = |error: &reqwest::Error| error.is_request() && !error.is_connect() && !error.is_body();
+    if !error.downcast_ref().is_some_and(may_have_arrived) {
+        return error.context("the connection to the server failed");
     }
     anyhow::anyhow!(
         "the connection to the server failed before it answered. The operation continues unless the server has stopped. \

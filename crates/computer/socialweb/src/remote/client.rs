@@ -3,7 +3,7 @@
 //! A gateway is the public API of a server. XRPC is the AT Protocol's convention for JSON over HTTP, in which
 //! each method has a reverse-DNS name (NSID).
 
-use super::connect::{CONNECT_TIMEOUT, retry_connect};
+use super::connect::{CONNECT_TIMEOUT, LOCALHOST_ADDRESS, retry_connect};
 use super::logins::LocalSocket;
 use super::{GatewayUrl, Login, printable};
 use crate::paths::Paths;
@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail};
 use atproto::http::{ErrorKind, Request, Response, append_path};
 use atproto::xrpc::{self, Call};
 use atproto::{HttpClient, HttpOptions, Secret};
+use gateway_protocol::proof::{self, Challenge};
 use gateway_protocol::version::{self, Version};
 use http::{HeaderMap, Method, StatusCode, header};
 use runtime::{Attempts, BackoffOptions};
@@ -101,6 +102,8 @@ impl Connection {
         if gateway.as_url().scheme() == "https" {
             // The user chose the gateway, so it may have a private address. This range includes IPv4.
             options.allowed_networks.push("::/0".parse()?);
+        } else {
+            options.host_overrides.insert("localhost".to_owned(), LOCALHOST_ADDRESS);
         }
         if let Some(pem) = ca_pem {
             let roots = transport::tls::certificates(pem.as_bytes()).ok().filter(|roots| !roots.is_empty());
@@ -190,11 +193,31 @@ impl Connection {
         }
     }
 
+    /// Without TLS, the gateway must first prove that it knows the token. Its refusal replaces the response.
+    async fn send_after_proof(&self, request: &Request) -> Result<Response> {
+        let token = self.token.as_ref().map(Secret::expose);
+        if let Some(challenge) = token.and_then(|token| Challenge::new(self.gateway.as_url(), token)) {
+            let response = self.http.send(Request::get(challenge.url.clone())).await?;
+            if !response.status.is_success() {
+                return Ok(response);
+            }
+            challenge.verify(response.header(proof::HEADER))?;
+        }
+        Ok(self.http.send(request.clone()).await?)
+    }
+
     /// The gateway receives the request at most once.
     async fn send_once(&self, request: &Request) -> Result<Response> {
-        let is_unsent = |error: &atproto::http::Error| matches!(error.kind, ErrorKind::Connect(_));
-        let sent = retry_connect(|| self.http.send(request.clone()), is_unsent).await;
-        sent.map_err(|error| match &self.socket {
+        let is_unsent = |error: &anyhow::Error| {
+            error
+                .downcast_ref::<atproto::http::Error>()
+                .is_some_and(|error| matches!(error.kind, ErrorKind::Connect(_)))
+        };
+        let error = match retry_connect(|| self.send_after_proof(request), is_unsent).await {
+            Ok(response) => return Ok(response),
+            Err(error) => error.downcast::<atproto::http::Error>()?,
+        };
+        Err(match &self.socket {
             Some(socket) => anyhow::Error::from(xrpc::Error::from(error)).context(describe_silence(socket)),
             None => explain_failure(error.into()),
         })

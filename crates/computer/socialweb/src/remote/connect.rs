@@ -4,15 +4,20 @@ use super::Login;
 use anyhow::Result;
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt};
+use gateway_protocol::proof::{self, Challenge};
+use http::header;
 use parking_lot::Mutex;
-use reqwest::{Body, ClientBuilder, RequestBuilder, Response};
+use reqwest::{Body, ClientBuilder, Request, RequestBuilder, Response};
 use runtime::{Attempts, BackoffOptions};
 use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use transport::{roots, tls};
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The only address of `localhost` without TLS, as a [`Challenge`] requires.
+pub(super) const LOCALHOST_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 /// Detects a peer that has disappeared while the client waits for a response.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const CONNECT_BACKOFF: BackoffOptions =
@@ -34,7 +39,10 @@ pub(crate) fn http_client(login: &Login) -> Result<reqwest::Client> {
     let mut trusted = if is_https { roots::public() } else { rustls::RootCertStore::empty() };
     let ca_pem = login.certificate_authority.as_deref().unwrap_or_default();
     trusted.add_parsable_certificates(tls::certificates(ca_pem.as_bytes())?);
-    let builder = streaming_client(tls::client(trusted));
+    let mut builder = streaming_client(tls::client(trusted));
+    if !is_https {
+        builder = builder.resolve("localhost", LOCALHOST_ADDRESS);
+    }
     #[cfg(unix)]
     if let Some(socket) = &login.socket {
         return Ok(builder.unix_socket(socket.path.clone()).build()?);
@@ -52,7 +60,7 @@ pub(crate) async fn retry_connect<T, E, F: Future<Output = Result<T, E>>>(
 }
 
 /// Sends a request whose body is in memory.
-pub(crate) async fn send(request: RequestBuilder) -> reqwest::Result<Response> {
+pub(crate) async fn send(request: RequestBuilder) -> Result<Response> {
     send_with(request, |request| request).await
 }
 
@@ -60,7 +68,7 @@ pub(crate) async fn send(request: RequestBuilder) -> reqwest::Result<Response> {
 pub(crate) async fn send_stream(
     request: RequestBuilder,
     chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
-) -> reqwest::Result<Response> {
+) -> Result<Response> {
     // Only an attempt that has connected reads its body, and so takes the stream.
     let unread = Arc::new(Mutex::new(Some(chunks)));
     let add_body = |request: RequestBuilder| {
@@ -71,17 +79,28 @@ pub(crate) async fn send_stream(
     send_with(request, add_body).await
 }
 
-async fn send_with(
-    request: RequestBuilder,
-    complete: impl Fn(RequestBuilder) -> RequestBuilder,
-) -> reqwest::Result<Response> {
+async fn send_with(request: RequestBuilder, complete: impl Fn(RequestBuilder) -> RequestBuilder) -> Result<Response> {
     let (client, request) = request.build_split();
     let request = request?;
-    let attempt = || {
+    let attempt = || async {
+        if let Some(challenge) = challenge_for(&request) {
+            let response = client.get(challenge.url.clone()).send().await?;
+            if !response.status().is_success() {
+                return Ok(response);
+            }
+            challenge.verify(response.headers().get(proof::HEADER).and_then(|value| value.to_str().ok()))?;
+        }
         let copy = request.try_clone().expect("only `send_stream` adds a body that cannot be copied");
-        complete(RequestBuilder::from_parts(client.clone(), copy)).send()
+        anyhow::Ok(complete(RequestBuilder::from_parts(client.clone(), copy)).send().await?)
     };
-    retry_connect(attempt, reqwest::Error::is_connect).await
+    let is_unsent = |error: &anyhow::Error| error.downcast_ref().is_some_and(reqwest::Error::is_connect);
+    retry_connect(attempt, is_unsent).await
+}
+
+/// Returns the challenge that a gateway without TLS must answer before it gets the token of `request`.
+fn challenge_for(request: &Request) -> Option<Challenge> {
+    let authorization = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
+    Challenge::new(request.url(), authorization.strip_prefix("Bearer ")?)
 }
 
 #[cfg(test)]

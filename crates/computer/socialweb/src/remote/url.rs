@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use atproto::Url;
+use gateway_protocol::tokens::OPERATOR_HOST_PREFIX;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::IpAddr;
@@ -21,12 +22,17 @@ impl GatewayUrl {
 impl FromStr for GatewayUrl {
     type Err = anyhow::Error;
 
-    /// The scheme defaults to HTTPS. The fragment is ignored, so that a URL can be copied from the console.
+    /// The scheme defaults to HTTPS. The fragment and the name of the operator's console are ignored, so that a URL
+    /// can be copied from the console.
     fn from_str(text: &str) -> Result<Self> {
         const EXPECTED: &str = "expected a URL without a path or a password, such as https://k8s.example.com";
         let scheme = if text.contains("://") { "" } else { "https://" };
         let mut url = Url::parse(&format!("{scheme}{}", text.trim())).ok().context(EXPECTED)?;
         url.set_fragment(None);
+        let is_console = |name: &str| name.starts_with(OPERATOR_HOST_PREFIX) && name.ends_with(".localhost");
+        if url.scheme() == "http" && url.domain().is_some_and(is_console) {
+            url.set_host(Some("127.0.0.1"))?;
+        }
         let is_origin = url.as_str() == format!("{}/", atproto::http::origin(&url));
         ensure!(is_origin && matches!(url.scheme(), "http" | "https"), EXPECTED);
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
@@ -70,6 +76,7 @@ mod tests {
             ("k8s.example:8443", "https://k8s.example:8443"),
             ("https://k8s.example:443/#/clusters/ci", "https://k8s.example"),
             ("http://localhost:8080/", "http://localhost:8080"),
+            ("http://console-0a1b.localhost:8080/#/clusters", "http://127.0.0.1:8080"),
             ("http://[::1]:8080", "http://[::1]:8080"),
         ] {
             assert_eq!(text.parse::<GatewayUrl>().unwrap().to_string(), expected);

@@ -68,6 +68,7 @@ pub(crate) async fn describe(AnonymousCall { gateway, input, .. }: AnonymousCall
     Ok(omit_nulls(json!({
         "issuers": issuers,
         "atproto": gateway.policy.rules().admits_atproto_accounts(),
+        "operatorOrigin": gateway.own_operator_site.as_ref().map(|site| &site.origin),
         "errorMessage": problem.map(Problem::message),
     })))
 }

@@ -74,7 +74,7 @@ pub(crate) async fn start(AnonymousCall { gateway, address, input }: AnonymousCa
     let (did, handle) = find_account(&gateway, address, typed.as_deref()).await?;
     let device_code = Secret::new(atproto::random_token());
     let user_code = derive_user_code(&device_code);
-    let mut url = gateway.site.url("/device");
+    let mut url = gateway.default_site().url("/device");
     url.query_pairs_mut().append_pair("code", &user_code);
     if let Some(did) = did.as_ref().filter(|did| did.is_atproto_account()) {
         url.query_pairs_mut().append_pair("handle", handle.as_ref().map_or(did.as_str(), Handle::as_str));

@@ -150,7 +150,7 @@ impl<'a> Attempt<'a> {
                 format!("<!doctype html><meta http-equiv=\"refresh\" content=\"0; url={url}\"><title>Sign in</title>");
             return Ok(Html(page).into_response());
         }
-        let site = &self.gateway.site;
+        let site = self.gateway.site_of(headers);
         let query = serde_urlencoded::to_string([("return", own_path)]).map_err(Error::internal)?;
         let console_url = format!("{}/?{query}", site.origin);
         if !site.is_https() && site.cookie(headers, CookieKind::Session).is_some() {

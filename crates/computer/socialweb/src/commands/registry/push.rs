@@ -203,7 +203,7 @@ impl RegistryClient<'_> {
     }
 
     /// Converts an error response to its message.
-    async fn check(&self, sent: reqwest::Result<Response>) -> Result<Response> {
+    async fn check(&self, sent: Result<Response>) -> Result<Response> {
         let response = sent.context("the connection to the gateway failed")?;
         let status = response.status();
         if status.is_success() {

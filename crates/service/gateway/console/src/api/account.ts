@@ -7,6 +7,7 @@ import { ResponseError } from "./http";
 import { type Membership, members } from "./members";
 import { storeMemberships } from "./roles";
 import { selectedOwner, setUser } from "./selection";
+import { publicOrigin } from "./session-key";
 import { followReturnPath } from "./sign-in";
 
 const NOT_A_MEMBER = "You are not a member of it. If you were one, your role has been removed. Ask its owner for a role.";
@@ -66,6 +67,6 @@ export function describePreview(account: Account, name: string): string | undefi
 
 /** Returns the command that signs the CLI in to this gateway. */
 export function loginCommand({ handle, name, did }: Session): string {
-  if (name) return `socialweb login --gateway ${location.origin}`;
-  return `socialweb login ${handle ?? did} --gateway ${location.origin}`;
+  if (name) return `socialweb login --gateway ${publicOrigin}`;
+  return `socialweb login ${handle ?? did} --gateway ${publicOrigin}`;
 }

@@ -18,6 +18,9 @@ export const linkSecret = kind === "sign-in" ? secret : undefined;
 const receivedKey = kind === "session-key" ? secret : undefined;
 if (receivedKey) preferences.set(STORAGE_NAME, receivedKey);
 
+/** The origin for programs and for other accounts. Without HTTPS, the operator's console has a name of its own. */
+export const publicOrigin = location.origin.replace(/^http:\/\/console-\w+\.localhost/, "http://127.0.0.1");
+
 // A link that is pasted into an open tab changes only the fragment.
 window.addEventListener("hashchange", (event) => {
   if (!SECRET_FRAGMENT.test(location.hash)) return;

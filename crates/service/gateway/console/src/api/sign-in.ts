@@ -12,6 +12,8 @@ export interface SignInDescription {
   issuers: { name: string; label: string }[];
   /** Whether the operator admits any atproto account. */
   atproto: boolean;
+  /** The origin of the operator's session, unless that is the public one. */
+  operatorOrigin?: string;
   /** The explanation of an issuer's error code. */
   errorMessage?: string;
 }

@@ -1,5 +1,6 @@
 // The card that lists an app's releases, and the dialog that returns to one.
 
+import { publicOrigin } from "../api/session-key";
 import { type AppDetails, type AppId, type Outcome, type Release, type RollbackResult, apps, withoutDigest } from "../api/deploy";
 import { needsRole } from "../api/roles";
 import { toError } from "../core/action";
@@ -150,6 +151,6 @@ export function createReleasesCard(id: AppId, refresh: () => Promise<unknown>) {
 
 /** Omits the digest, and the host of the gateway's own registry. */
 function shortImageName(image: string): string {
-  const ownRegistry = `${location.host}/`;
+  const ownRegistry = `${new URL(publicOrigin).host}/`;
   return withoutDigest(image.startsWith(ownRegistry) ? image.slice(ownRegistry.length) : image);
 }

@@ -3,6 +3,7 @@
 import { type GatewayDescription, gateway } from "../api/gateway";
 import { type SignInDescription, describeSignIn, isVisit, returnUrl, signInByLink, startSignIn } from "../api/sign-in";
 import { ResponseError } from "../api/http";
+import { publicOrigin } from "../api/session-key";
 import { Action } from "../core/action";
 import { Fragment, type View, h, redraw } from "../core/dom";
 import { currentRoute, setTitle } from "../core/router";
@@ -102,6 +103,15 @@ function ConsoleCommand() {
   );
 }
 
+/** Links to this page at the gateway's other origin. */
+function OtherOriginLink({ origin, label }: { origin: string; label: string }) {
+  return (
+    <p class="hint">
+      <a href={origin + location.pathname + location.search + location.hash}>{label}</a>
+    </p>
+  );
+}
+
 function createAccountForm(options: Options): View {
   const form = { handle: options.handle ?? new URLSearchParams(location.search).get("handle") ?? "" };
   const action = new Action();
@@ -131,7 +141,10 @@ function createAccountForm(options: Options): View {
 
   return () => {
     if (!methods) return null;
-    const { issuers, atproto } = methods;
+    // OAuth returns to the public origin, so it cannot start at the operator's.
+    const isPublic = location.origin === publicOrigin;
+    const issuers = isPublic ? methods.issuers : [];
+    const atproto = isPublic && methods.atproto;
     const admitsOthers = atproto || issuers.length > 0;
     return (
       <Form onSubmit={() => signIn()}>
@@ -180,6 +193,12 @@ function createAccountForm(options: Options): View {
           </p>
         ) : (
           <ConsoleCommand />
+        )}
+        {isPublic && methods.operatorOrigin && (
+          <OtherOriginLink origin={methods.operatorOrigin} label="Use the operator's session" />
+        )}
+        {!isPublic && (methods.atproto || methods.issuers.length > 0) && (
+          <OtherOriginLink origin={publicOrigin} label="Use another account" />
         )}
         <OperatorLinks description={description} />
       </Form>
