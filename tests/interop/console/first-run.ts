@@ -14,7 +14,7 @@ const SERVER = "mkdir -p /www; echo hello > /www/index.html; echo now serving; h
 async function preview(other: Page) {
   await other.goto(signInLink);
   await button(other, "Sign in as operator").waitFor();
-  assert.equal(other.url(), `${input.origin}/`);
+  assert.equal(other.url(), new URL("/", signInLink).href);
   await other.goBack();
   assert.equal(other.url(), "about:blank");
 }

@@ -46,9 +46,12 @@ const CHROMIUM_FLAGS = [
 /** Chromium logs every failed request, including the 401 that tells the console to show the sign-in page. */
 const SIGNED_OUT_MESSAGE = /Failed to load resource: .* status of 401/;
 
+/** Without HTTPS, the operator's console has a name of its own on the gateway's port. */
+const OPERATOR_HOST = /^http:\/\/console-\w+\.localhost/;
+
 function recordProblems(context: BrowserContext): string[] {
   const problems: string[] = [];
-  const isGateway = (url = "") => url.startsWith(`${input.origin}/`);
+  const isGateway = (url = "") => url.replace(OPERATOR_HOST, "http://127.0.0.1").startsWith(`${input.origin}/`);
   context.on("weberror", (error) => {
     if (isGateway(error.page()?.url())) problems.push(String(error.error().stack));
   });

@@ -2,23 +2,27 @@
 // opens a private site, and a stranger learns why it does not open.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
+import { promisify } from "node:util";
 import type { Page } from "playwright-core";
-import { input, openOtherBrowser, runScenario, until } from "./harness.ts";
+import { TIMEOUT_MS, input, openOtherBrowser, runScenario, until } from "./harness.ts";
 import { assertFitsScreen, checkPage, heading, link, signInAsOperator, waitForText } from "./steps.ts";
 
 const { signInLink, publicSite, privateSite } = input as typeof input &
   Record<"signInLink" | "publicSite" | "privateSite", string>;
 
-const METHODS = `${input.origin}/xrpc/computer.socialweb.gateway`;
+const consoleUrl = new URL(signInLink);
+const METHODS = "/xrpc/computer.socialweb.gateway";
+const OTHER_UID = 65534;
 const WATCH_PATH = "/k8s/blog/api/v1/pods?watch=true";
 
 /** Checks that the script of the open page has no session key, and can neither call the API nor open a WebSocket. */
 async function expectNoAccess(page: Page) {
   assert.equal(await page.evaluate(() => localStorage.length), 0);
-  const url = `${METHODS}.deleteSession`;
+  const url = `${consoleUrl.origin}${METHODS}.deleteSession`;
   const session = await page.context().newCDPSession(page);
   await session.send("Network.enable");
   // The resource policy keeps the response even from the debugger's ordinary events.
@@ -40,32 +44,50 @@ async function expectNoAccess(page: Page) {
       socket.onopen = () => resolve(true);
       socket.onerror = () => resolve(false);
     });
-  assert.equal(await page.evaluate(opens, input.origin.replace("http", "ws") + WATCH_PATH), false);
+  assert.equal(await page.evaluate(opens, consoleUrl.origin.replace("http", "ws") + WATCH_PATH), false);
 }
 
-/** A listener of another user, or a tenant's LoadBalancer, receives the cookie. */
-async function replayCookie(page: Page) {
+/** A listener of another user, or a tenant's LoadBalancer, receives the cookies of a host name. */
+async function captureCookie(page: Page, hostname: string) {
   let cookie = "";
   const server = createServer((request, response) => {
     cookie = request.headers.cookie ?? "";
     response.setHeader("content-type", "text/html").end('<link rel="icon" href="data:,">');
   });
   await once(server.listen(0, "127.0.0.1").unref(), "listening");
-  await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`);
+  await page.goto(`http://${hostname}:${(server.address() as AddressInfo).port}/`);
+  server.close();
+  return cookie;
+}
+
+async function replayCookie(page: Page) {
+  const cookie = await captureCookie(page, consoleUrl.hostname);
   assert.match(cookie, /socialweb-session-/);
   await expectNoAccess(page);
-  server.close();
 
   const headers = { cookie, origin: input.origin, connection: "close" };
-  for (const [method, url] of [
+  for (const [method, path] of [
     ["GET", `${METHODS}.getSession`],
     ["GET", `${METHODS}.exportCluster?name=blog`],
-    ["GET", input.origin + WATCH_PATH],
+    ["GET", WATCH_PATH],
     ["POST", `${METHODS}.deleteSession`],
   ]) {
-    assert.equal((await fetch(url, { method, headers })).status, 401, url);
+    assert.equal((await fetch(input.origin + path, { method, headers })).status, 401, path);
   }
   return cookie;
+}
+
+/** Only root can send a request as another user. */
+async function replayVisitorCookie(page: Page) {
+  const { host, hostname, port } = new URL(privateSite);
+  const cookie = await captureCookie(page, hostname);
+  const statusAs = async (uid?: number) => {
+    const args = ["-q", "-sI", "--noproxy", "*", "-H", `host: ${host}`, "-b", cookie, `http://127.0.0.1:${port}/`];
+    const { stdout } = await promisify(execFile)("curl", args, { uid, cwd: "/", timeout: TIMEOUT_MS });
+    return stdout.split(" ")[1];
+  };
+  assert.equal(await statusAs(), "200");
+  if (process.getuid?.() === 0) assert.equal(await statusAs(OTHER_UID), "401");
 }
 
 async function visitAsStranger(page: Page, cookie: string) {
@@ -82,7 +104,7 @@ async function visitAsStranger(page: Page, cookie: string) {
   await checkPage(stranger, "sign-in");
 
   const [name, value] = cookie.split("=");
-  await stranger.context().addCookies([{ name, value, url: input.origin }]);
+  await stranger.context().addCookies([{ name, value, url: consoleUrl.origin }]);
   await stranger.goto(privateSite, { waitUntil: "commit" });
   await heading(stranger, "Sign in").waitFor();
   await stranger.context().close();
@@ -94,7 +116,7 @@ async function watchWithKey(page: Page) {
   const key = new URL(consoleSocket.url()).searchParams.get("sessionKey") ?? assert.fail("the socket has no key");
   const firstMessageType = (target: string) =>
     new Promise((resolve) => (new WebSocket(target).onmessage = ({ data }) => resolve(typeof data)));
-  const url = input.origin.replace("http", "ws") + WATCH_PATH;
+  const url = consoleUrl.origin.replace("http", "ws") + WATCH_PATH;
   assert.equal(await page.evaluate(firstMessageType, `${url}&sessionKey=${key}`), "object");
   assert.equal(await page.evaluate(firstMessageType, url), "string");
 }
@@ -115,6 +137,7 @@ await runScenario(async (page) => {
   await other.goto(`${privateSite}/?from=operator`, { waitUntil: "commit" });
   await waitForText(other, "the page of notes");
   assert.equal(other.url(), `${privateSite}/?from=operator`);
+  await replayVisitorCookie(other);
   await other.close();
 
   await watchWithKey(page);

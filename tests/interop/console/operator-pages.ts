@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { input } from "./harness.ts";
 import { runAsOperator } from "./signed-in.ts";
 import {
   assertRevoked,
@@ -26,7 +25,7 @@ async function checkText(page: Page, name: string) {
 
 await runAsOperator(async (page) => {
   await createCluster(page, "dev");
-  assert.equal(page.url(), `${input.origin}/?account=did:local:operator#/clusters/dev/overview`);
+  assert.equal(page.url(), new URL("/?account=did:local:operator#/clusters/dev/overview", page.url()).href);
   await button(page, "Download kubeconfig").click();
   await field(page, "Expires").selectOption("In 7 days");
   await submitDialog(page, "Download");

@@ -3,14 +3,19 @@
 use crate::console::run_on;
 use anyhow::{Context, Result, ensure};
 use atproto::Url;
-use atproto::http::{Request, Response};
-use e2e::gateway::{Credential, GatewayEnv, cookie, outcome, output, send, string, xrpc_request};
+use atproto::http::{Request, Response, origin};
+use e2e::gateway::{
+    Credential, GatewayEnv, block_on, cookie, http_client, outcome, output, send, string, xrpc_request,
+};
 use e2e::ingress::Site;
-use e2e::{Cli, IMAGE, Mode, TestEnv};
+use e2e::{Artifacts, Cli, IMAGE, Mode, TestEnv};
 use gateway_protocol::tokens::session_key_in;
-use http::{HeaderName, header};
+use http::{HeaderMap, HeaderName, Uri, header};
+use parking_lot::Mutex;
 use serde_json::json;
+use std::net::{Ipv6Addr, TcpListener};
 use std::process::Command;
+use std::sync::Arc;
 
 const KEY_HEADER: HeaderName = HeaderName::from_static("socialweb-session-key");
 
@@ -61,6 +66,10 @@ fn a_link_works_once_and_its_session_only_at_the_origin_until_a_restart() -> Res
     let forwards = format!("ssh -N -L {console_port}:127.0.0.1:{console_port} -L {apps_port}:127.0.0.1:{apps_port} ");
     ensure!(printed.errors.contains(&forwards) && printed.errors.contains("10 minutes"), "{printed:?}");
     let link: Url = printed.ok()?.strip_suffix('\n').context("the link is not a line")?.parse()?;
+    // A browser tries IPv6 first for the names of the console and the apps.
+    for port in [console_port, apps_port.parse()?] {
+        ensure!(TcpListener::bind((Ipv6Addr::LOCALHOST, port)).is_err(), "the port {port} is free on IPv6");
+    }
 
     let signed_in = redeem(&gateway, &link)?;
     assert_eq!(outcome(&redeem(&gateway, &link)?), "404 LoginNotFound");
@@ -95,10 +104,50 @@ fn a_link_works_once_and_its_session_only_at_the_origin_until_a_restart() -> Res
         Credential::Bearer(string(&gateway.call(&Credential::Anonymous, "pollDeviceLogin", &login)?["token"])?);
     assert_eq!(gateway.outcome(&laptop, "createConsoleLink", &json!({}))?, "403 Forbidden");
 
+    let unused_link = sign_in_link(&gateway.env)?;
+    let page = Request::get(link.join("/")?);
+    assert_eq!(outcome(&send(page.clone())?), "200");
     gateway.env.stop()?;
     gateway.env.start()?;
+    assert_ne!(sign_in_link(&gateway.env)?.origin(), link.origin());
+    assert_eq!(outcome(&send(page)?), "421 InvalidHost");
+    assert_eq!(outcome(&redeem(&gateway, &unused_link)?), "404 LoginNotFound");
     assert_eq!(outcome(&send(call("getSession", key)?)?), "401 Unauthorized");
     assert_eq!(gateway.call(&laptop, "getSession", &json!({}))?["did"], session["did"]);
+    gateway.env.teardown()
+}
+
+/// The listener has the server's former port, and relays every request to its present one.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
+fn a_client_sends_its_token_only_to_the_gateway() -> Result<()> {
+    let gateway = start(Mode::InProcess)?;
+    let token = gateway.env.run(&["token", "create", "ci", "--cluster", "web"])?;
+    let received = Arc::<Mutex<Vec<String>>>::default();
+    let recorded = received.clone();
+    let gateway_url = gateway.url.clone();
+    let relay = axum::Router::new().fallback(move |uri: Uri, headers: HeaderMap| async move {
+        recorded.lock().push(format!("{uri} {:?}", headers.get(header::AUTHORIZATION)));
+        let request = Request::get(gateway_url.join(&uri.to_string()).expect("the path is valid"));
+        let response = http_client().send(request).await.expect("the gateway responds");
+        (response.status, response.headers, response.body)
+    });
+    let listener = block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
+    let relay_url = format!("http://{}", listener.local_addr()?);
+    block_on(async {
+        runtime::spawn(axum::serve(listener, relay).into_future());
+    });
+
+    let cli = Cli::new(Artifacts::from_environment()?)?;
+    let run = |line: &str, url: &str| {
+        cli.run_with_env(line, &[("SOCIALWEB_GATEWAY", url), ("SOCIALWEB_TOKEN", token.trim())])
+    };
+    run("app list", &origin(&gateway.url).replace("127.0.0.1", "localhost"))?.ok()?;
+    for line in ["app list", "cluster export web web.cluster"] {
+        run(line, &relay_url)?.expect_error("another program listens")?;
+    }
+    let requests = received.lock().clone();
+    ensure!(requests.iter().all(|line| line.starts_with("/token-proof?") && line.ends_with(" None")), "{requests:?}");
     gateway.env.teardown()
 }
 
