@@ -131,8 +131,8 @@ async function deployBrokenRelease(page: Page, url: URL, deployment: string) {
 async function rollBackBrokenEdit(page: Page, url: URL, deployment: string) {
   await page.goto(deployment);
   await openTab(page, "YAML");
-  // The script is an item of the container's command, in any of YAML's styles.
-  await editYaml(page, /(?<=- (?:>-\s+|["'])?)mkdir/, "exit 3; mkdir");
+  // The script is in a Secret, and the container's command refers to it.
+  await editYaml(page, "- $(SOCIALWEB_ARGUMENT_COMMAND_2)", "- exit 3");
   await button(page, "Review changes").click();
   await button(page, "Save changes").click();
   await button(page, "Review changes").waitFor();
