@@ -93,8 +93,12 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         return Ok(crate::registry::serve(&gateway, address, parts, body).await);
     }
     let route = routes::find(parts.uri.path()).ok_or_else(not_found)?;
+    let is_page = matches!(route.handler, Handler::Console | Handler::VisitorSignIn);
     if !matches!(route.handler, Handler::Health) {
         gateway.check_rate(address, &parts)?;
+        if is_page && let Some(redirect) = gateway.redirect_from_earlier_site(&parts) {
+            return Ok(redirect);
+        }
         gateway.check_host(&parts)?;
     }
     if route.nsid().is_none() && parts.uri.path().starts_with("/xrpc/") {
@@ -113,9 +117,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
     if matches!(route.handler, Handler::Terminal | Handler::Exec | Handler::Export | Handler::Import) {
         audit::set_target(&parts, &Input::query(&parts));
     }
-    if matches!(route.handler, Handler::Console | Handler::VisitorSignIn)
-        && let Some(redirect) = gateway.redirect_to_default_site(&parts)
-    {
+    if is_page && let Some(redirect) = gateway.redirect_to_default_site(&parts) {
         return Ok(redirect);
     }
     let limits = &gateway.options.limits;

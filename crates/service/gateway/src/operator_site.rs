@@ -6,7 +6,8 @@
 
 use crate::Options;
 use crate::service::Gateway;
-use crate::site::Site;
+use crate::site::{self, Site};
+use atproto::Url;
 use axum::response::{IntoResponse, Redirect, Response};
 use data_encoding::HEXLOWER;
 use gateway_protocol::tokens::OPERATOR_HOST_PREFIX;
@@ -46,12 +47,31 @@ impl Gateway {
     /// Sends a browser that opens the public URL to the operator's site, if only the operator can sign in.
     pub(crate) fn redirect_to_default_site(&self, parts: &Parts) -> Option<Response> {
         let site = self.default_site();
-        let is_navigation = parts.headers.get("sec-fetch-mode").is_some_and(|mode| mode == "navigate");
-        if !is_navigation || site.origin == self.site.origin || site.is_canonical_host(&parts.headers) {
+        if !is_navigation(parts) || site.origin == self.site.origin || site.is_canonical_host(&parts.headers) {
             return None;
         }
         Some(redirect(site, parts))
     }
+
+    /// Whether a request names the operator's site of an earlier process.
+    pub(crate) fn is_earlier_operator_host(&self, headers: &HeaderMap) -> bool {
+        let Some(current) = &self.own_operator_site else { return false };
+        let Ok(url) = Url::parse(&format!("http://{}", site::host(headers))) else { return false };
+        let is_console = |name: &str| name.starts_with(OPERATOR_HOST_PREFIX) && name.ends_with(".localhost");
+        url.domain().is_some_and(is_console)
+            && url.port() == self.options.public_url.port()
+            && !current.is_canonical_host(headers)
+    }
+
+    /// Sends a browser that opens an earlier process's site to the public URL, which redirects it further. No response
+    /// to the earlier origin contains the current name.
+    pub(crate) fn redirect_from_earlier_site(&self, parts: &Parts) -> Option<Response> {
+        (is_navigation(parts) && self.is_earlier_operator_host(&parts.headers)).then(|| redirect(&self.site, parts))
+    }
+}
+
+fn is_navigation(parts: &Parts) -> bool {
+    parts.headers.get("sec-fetch-mode").is_some_and(|mode| mode == "navigate")
 }
 
 /// Redirects to the same path and query at `site`.

@@ -3,9 +3,9 @@
 //! A user who can open the socket can also read the server's keys, so it needs no credential and has no rate limits.
 //! The identity is an extension of the request, which no header can set.
 
-use crate::Result;
 use crate::limits::address_key;
 use crate::service::Gateway;
+use crate::{ErrorKind, Result};
 use http::Extensions;
 use http::request::Parts;
 use std::net::{IpAddr, Ipv4Addr};
@@ -48,6 +48,10 @@ impl Gateway {
     pub(crate) fn check_host(&self, parts: &Parts) -> Result<()> {
         if is_from_socket(&parts.extensions) {
             return Ok(());
+        }
+        if self.is_earlier_operator_host(&parts.headers) {
+            let message = "the server has restarted, and its console has a new address. Reload this page";
+            return Err(ErrorKind::InvalidHost.with(message));
         }
         self.site_of(&parts.headers).check_host(&parts.headers)
     }

@@ -46,6 +46,9 @@ connection.onSessionEnded = (denial) => {
   if (denial) showSignIn({ error: new Error(denial), handle });
   else showSignIn({ notice: account.value && "Your session has ended. Sign in again to continue.", handle });
 };
+connection.onServerRestarted = () => {
+  if (!session.signal.aborted) showSignIn({ notice: "The server has restarted. Sign in again to continue." });
+};
 
 if (callbackError) showSignIn({ error: callbackError });
 if (linkSecret) showSignIn({ linkSecret });

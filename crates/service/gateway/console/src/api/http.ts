@@ -1,7 +1,7 @@
 // Sends requests to the gateway and tracks whether it is reachable.
 
 import { inSelectedAccount } from "./selection";
-import { headersWithKey } from "./session-key";
+import { headersWithKey, publicOrigin } from "./session-key";
 
 const REQUEST_TIMEOUT_MS = 90_000;
 export const NO_TIMEOUT = Infinity;
@@ -33,7 +33,14 @@ interface ErrorBody {
   reason?: string;
 }
 
-export const connection: { offline: boolean; onSessionEnded?: (denial?: string) => void } = { offline: false };
+interface Connection {
+  offline: boolean;
+  onSessionEnded?: (denial?: string) => void;
+  /** Called if this page has the name of the operator's console in an earlier process of the server. */
+  onServerRestarted?: () => void;
+}
+
+export const connection: Connection = { offline: false };
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
@@ -63,6 +70,7 @@ export async function send(url: string, init: RequestInit, timeoutMs = REQUEST_T
   const message = (body.consoleMessage ?? body.message)?.replace(FORBIDDEN_PREFIX, "");
   if (response.status === 401) connection.onSessionEnded?.();
   else if (body.error === "IdentityRevoked") connection.onSessionEnded?.(message);
+  else if (body.error === "InvalidHost" && location.origin !== publicOrigin) connection.onServerRestarted?.();
   throw new ResponseError(message ?? `The server responded with status ${response.status}.`, body.error, body.reason);
 }
 

@@ -130,7 +130,7 @@ function createAccountForm(options: Options): View {
   }
   // Signing in reports an unreachable server.
   load().catch(() => {
-    methods = { issuers: [], atproto: true };
+    methods = { issuers: [], atproto: location.origin === publicOrigin };
     redraw();
   });
 
