@@ -12,7 +12,7 @@ use crate::accounts::UsageReader;
 use crate::components::Core;
 use crate::config::gateway::{GatewayConfig, host_of, resolve_api_url, resolve_public_url};
 use crate::config::{CloudConfig, Config};
-use crate::listen::stable_port::{self, Ipv6Reservation};
+use crate::listen::stable_port::{Ipv6Reservation, PortRequest};
 use crate::listen::{Service, SharedPorts};
 use crate::renting::Market;
 use crate::ssh_gateway::BoundSshGateway;
@@ -32,6 +32,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::net::UnixListener;
 use transport::tcp::Listener;
+
+/// The file in the state directory that remembers the port that was chosen for port 0.
+const PORT_FILE: &str = "gateway-port";
 
 /// The operator's Unix socket. `None` if the disk had no room for its file.
 pub(super) type OperatorSocket = Option<Arc<UnixListener>>;
@@ -100,10 +103,13 @@ impl BoundGateway {
         let (listener, reservation) = match shared {
             Some(shared) => (shared, Ipv6Reservation::default()),
             None => {
-                let (listener, reservation) = stable_port::bind(address, last_port, serves_localhost_names)
-                    .with_context(|| {
-                        format!("cannot listen on {address}; free the port, or change --gateway-listen")
-                    })?;
+                let (listener, reservation) = ports.stable.bind(&PortRequest {
+                    flag: "--gateway-listen",
+                    address,
+                    file: config.state_dir.join(PORT_FILE),
+                    second_choice: last_port,
+                    reserves_ipv6: serves_localhost_names,
+                })?;
                 (Listener::from(listener).with_drain(ports.drain.clone()), reservation)
             }
         };

@@ -14,7 +14,8 @@ use self::visitors::Visitors;
 use crate::components::Core;
 use crate::config::Config;
 use crate::exhausted_accounts::ExhaustedAccounts;
-use crate::listen::{Service, stable_port};
+use crate::listen::Service;
+use crate::listen::stable_port::PortRequest;
 use anyhow::{Context, Result};
 use api::Cluster;
 use apiserver::streams::TunnelHub;
@@ -22,15 +23,12 @@ use applications::{Link, names};
 use async_trait::async_trait;
 use clusters::Traffic;
 use controller_runtime::Informers;
-use durable_files::AtomicFile;
 use gateway::IngressListener;
 use ingress::TenantDomains;
-use runtime::{BoxError, Shutdown, TaskSet};
+use runtime::{BoxError, TaskSet};
 use server_base::findings::Finding;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::path::Path;
 use std::sync::Arc;
-use tokio::net::TcpListener;
 
 /// The file in the state directory that remembers the port that was chosen for port 0.
 const PORT_FILE: &str = "ingress-port";
@@ -84,7 +82,17 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
         let reserves_ipv6 = serves_localhost_names && !has_ipv6_listener && address.ip() == Ipv4Addr::LOCALHOST;
         let listener = match core.ports.open(Service::Ingress, *address) {
             Some(shared) => shared,
-            None => bind(*address, &core.config.state_dir.join(PORT_FILE), reserves_ipv6, tasks.shutdown())?.into(),
+            None => {
+                let (listener, reservation) = core.ports.stable.bind(&PortRequest {
+                    flag: "--ingress-listen",
+                    address: *address,
+                    file: core.config.state_dir.join(PORT_FILE),
+                    second_choice: None,
+                    reserves_ipv6,
+                })?;
+                reservation.keep_until(tasks.shutdown().clone());
+                listener.into()
+            }
         };
         component.report_address(exposure, listener.local_addr()?);
         ports.push(listener.local_addr()?.port());
@@ -179,20 +187,6 @@ pub(crate) fn public_endpoints(config: &Config) -> Vec<SocketAddrV4> {
         (!ip.is_loopback() && address.port() != 0).then(|| SocketAddrV4::new(ip, address.port()))
     });
     direct.chain(ingress.public_port.map(|port| SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port))).collect()
-}
-
-/// Binds an address. For port 0, it prefers the port in `port_file`, so that URLs survive a restart.
-fn bind(address: SocketAddr, port_file: &Path, reserves_ipv6: bool, shutdown: &Shutdown) -> Result<TcpListener> {
-    let last_port = std::fs::read_to_string(port_file).ok().and_then(|text| text.trim().parse().ok());
-    let (listener, reservation) = stable_port::bind(address, last_port, reserves_ipv6)
-        .with_context(|| format!("cannot listen on {address}; free the port, or change --ingress-listen"))?;
-    reservation.keep_until(shutdown.clone());
-    if address.port() == 0
-        && let Err(error) = AtomicFile::new(port_file).write_if_changed(format!("{}\n", listener.local_addr()?.port()))
-    {
-        tracing::warn!(error = format!("{error:#}"), "the ingress port will change at the next start");
-    }
-    Ok(listener)
 }
 
 /// Returns the URL template for Ingresses. `*` stands for a cluster's subdomain.

@@ -136,9 +136,11 @@ pub(crate) fn start(core: &Core, tasks: &mut TaskSet) {
     warn_about_settings(config);
     add_offline(checks, config);
     let (ports_config, api_port, api_ca) = (config.clone(), api.address.port(), api.server.key_updates().ca_bundle());
+    let stable_ports = core.ports.stable.clone();
     checks.register("ports", move || {
         let (config, ca_pem) = (ports_config.clone(), api_ca.borrow().clone());
-        async move { ports::check(subjects::ports(&config, api_port), &ca_pem).await }
+        let moved = stable_ports.findings();
+        async move { [moved, ports::check(subjects::ports(&config, api_port), &ca_pem).await].concat() }
     });
     add(checks, "oauth", config, |config| async move { sign_in::check_metadata(&config, &config.issuers).await });
     add(checks, "relay-urls", config, |config| async move { relays::check(&config, Scope::All).await });

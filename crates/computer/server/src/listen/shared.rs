@@ -2,6 +2,7 @@
 
 use super::router::Router;
 use super::routes::Service;
+use super::stable_port::StablePorts;
 use crate::config::Config;
 use anyhow::{Context, Result};
 use runtime::TaskSet;
@@ -26,6 +27,8 @@ pub(crate) struct SharedPorts {
     /// A loopback address that leads only to the API, if the API shares its port and has a link. Anyone can open the
     /// link, and must not reach the other services as a client on loopback.
     pub(crate) api_only_address: Option<SocketAddr>,
+    /// Binds the ports of the gateway and the Ingress proxy if they are not shared.
+    pub(crate) stable: StablePorts,
 }
 
 impl SharedPorts {
@@ -34,7 +37,8 @@ impl SharedPorts {
         let mut api_listener =
             Listener::from(super::bind(&config.state_dir.join(files::ADDRESS), config.api.listen).await?)
                 .with_drain(drain.clone());
-        let mut ports = Self { routers: Vec::new(), drain: drain.clone(), api_only_address: None };
+        let mut ports =
+            Self { routers: Vec::new(), drain: drain.clone(), api_only_address: None, stable: StablePorts::default() };
         let max_unrouted = MAX_UNROUTED_CONNECTIONS.min(server_base::file_limit::soft_limit() / 16);
         for (address, routes) in super::plan::shared_ports(config)? {
             let has_api = routes.api.is_some();

@@ -109,8 +109,22 @@ fn a_link_works_once_and_its_session_only_at_the_origin_until_a_restart() -> Res
     assert_eq!(outcome(&send(page.clone())?), "200");
     gateway.env.stop()?;
     gateway.env.start()?;
-    assert_ne!(sign_in_link(&gateway.env)?.origin(), link.origin());
-    assert_eq!(outcome(&send(page)?), "421 InvalidHost");
+    let new_link = sign_in_link(&gateway.env)?;
+    assert_ne!(new_link.origin(), link.origin());
+    // A reload reaches the new name through the public URL. The earlier name gets nothing else, even for a valid link.
+    let navigate = |request: Request| send(request.header(HeaderName::from_static("sec-fetch-mode"), "navigate"));
+    assert_eq!(navigate(page.clone())?.header("location"), Some(gateway.url.as_str()));
+    assert_eq!(navigate(Request::get(gateway.url.clone()))?.header("location"), Some(new_link.join("/")?.as_str()));
+    let secret = new_link.fragment().and_then(|fragment| fragment.strip_prefix("sign-in="));
+    let sign_in = Request::post(link.join("/oauth/login")?, "application/json", json!({"link": secret}).to_string());
+    let (nsid, get_session) = xrpc_request(&link.join("/")?, "getSession", &json!({}))?;
+    let get_session = gateway.authenticate(get_session, &laptop, &nsid);
+    let new_name = new_link.host_str().context("the link has no host")?;
+    for response in [send(page)?, send(sign_in)?, send(get_session.clone())?, navigate(get_session)?] {
+        assert_eq!(outcome(&response), "421 InvalidHost");
+        let text = format!("{:?} {}", response.headers, String::from_utf8_lossy(&response.body));
+        ensure!(text.contains("the server has restarted") && !text.contains(new_name), "{text}");
+    }
     assert_eq!(outcome(&redeem(&gateway, &unused_link)?), "404 LoginNotFound");
     assert_eq!(outcome(&send(call("getSession", key)?)?), "401 Unauthorized");
     assert_eq!(gateway.call(&laptop, "getSession", &json!({}))?["did"], session["did"]);
@@ -153,6 +167,25 @@ fn a_client_sends_its_token_only_to_the_gateway() -> Result<()> {
 
 mod long {
     use super::*;
+
+    #[test]
+    fn doctor_fails_while_the_console_and_the_apps_are_not_on_their_ports() -> Result<()> {
+        let env = TestEnv::with_mode(Mode::InProcess, &[])?;
+        let state = env.directory().join("state");
+        let read_port = |file: &str| anyhow::Ok(std::fs::read_to_string(state.join(file))?.trim().parse::<u16>()?);
+        let ports = [read_port("gateway-port")?, read_port("ingress-port")?];
+        env.stop()?;
+        let _taken = [TcpListener::bind(("127.0.0.1", ports[0]))?, TcpListener::bind(("127.0.0.1", ports[1]))?];
+        env.start()?;
+        assert_ne!(sign_in_link(&env)?.port(), Some(ports[0]));
+        assert_eq!([read_port("gateway-port")?, read_port("ingress-port")?], ports);
+        let report = Cli::run_command(Command::new(env.program()).arg("doctor").arg("--state").arg(&state))?;
+        assert_eq!(report.status.code(), Some(1), "{report:?}");
+        for (port, flag) in ports.into_iter().zip(["--gateway-listen", "--ingress-listen"]) {
+            ensure!(report.output.contains(&format!("port {port} of {flag} was not available")), "{report:?}");
+        }
+        env.discard()
+    }
 
     #[test]
     fn the_operator_deploys_an_image_to_a_vm_opens_its_url_and_reads_its_log() -> Result<()> {

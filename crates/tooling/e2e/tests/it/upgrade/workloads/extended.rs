@@ -20,8 +20,17 @@ use std::process::Command;
 /// The directory with a debug build of the release's `socialweb-computer`. Its name becomes that of the archive.
 const RECORDED_RELEASE: &str = "E2E_RECORDED_RELEASE";
 /// The files of a state directory that only describe the running process.
-const EXCLUDED_FILES: [&str; 8] =
-    ["address", "admin.kubeconfig", "disk-reserve", "gateway-url", "host.lock", "ingress-port", "vmm.json", "*.sock"];
+const EXCLUDED_FILES: [&str; 9] = [
+    "address",
+    "admin.kubeconfig",
+    "disk-reserve",
+    "gateway-port",
+    "gateway-url",
+    "host.lock",
+    "ingress-port",
+    "vmm.json",
+    "*.sock",
+];
 
 fn stopped_env(artifacts: &Artifacts, flags: &[String]) -> Result<TestEnv> {
     let mut env = TestEnv::without_server(artifacts.clone(), &as_strs(flags))?;
