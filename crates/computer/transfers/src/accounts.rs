@@ -57,6 +57,10 @@ impl gateway::Transfers for Transfers {
         Ok(Transfers::list_deleted(self, Selection { workspace: Some(&workspace), name: cluster }).await?)
     }
 
+    async fn obstacle_to_keeping(&self, cluster: &Cluster) -> Result<Option<String>> {
+        Ok(Transfers::obstacle_to_keeping(self, cluster).await?)
+    }
+
     async fn purge_deleted(&self, account: &Account, cluster: &str, backup: Option<&str>) -> Result<Vec<String>> {
         Ok(Transfers::purge_deleted(self, &self.account_id(account).await?, cluster, backup).await?)
     }

@@ -21,7 +21,7 @@ use api::account::{ROOT, owning_account};
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use gateway::{CliHint as _, ClusterBackup};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use runtime::BoxError;
 use server_base::vault_errors::redacted_api_error;
 use std::cmp::Reverse;
@@ -40,6 +40,7 @@ const MAX_PER_ACCOUNT: usize = 100;
 const MAX_CONCURRENT_WRITES: usize = 2;
 /// The ID of a deleted cluster follows.
 const KEY_PREFIX: &str = "deleted-clusters/";
+const DISK_IS_FULL: &str = "the host's disk is nearly full";
 
 /// The directories and the keys of the deleted clusters. Clones share the same state.
 #[derive(Clone)]
@@ -140,6 +141,15 @@ fn read_records(directories: Vec<DeletedFiles>) -> io::Result<Vec<KeptCluster>> 
     Ok(kept)
 }
 
+/// Returns the end of the retention. An outage postpones it. The age is updated only at intervals, so only whole hours
+/// count, which keeps the result the same from one call to the next.
+fn kept_until(deleted_at: Timestamp, age: Duration, now: Timestamp) -> Option<Timestamp> {
+    let planned = deleted_at.checked_add(RETENTION).ok()?;
+    let estimated = now.checked_add(RETENTION.saturating_sub(age)).ok()?;
+    let delay = SignedDuration::from_hours(estimated.duration_since(planned).as_hours());
+    planned.checked_add(delay).ok()
+}
+
 fn owner_of(workspace: &str) -> &str {
     owning_account(workspace).unwrap_or(ROOT)
 }
@@ -169,7 +179,7 @@ async fn with_files<T: Send + 'static>(
 impl clusters::DeletedClusterKeeper for Transfers {
     async fn keep(&self, workspace: &str, cluster: &Cluster) -> Result<(), BoxError> {
         let Err(error) = self.keep_deleted(workspace, cluster).await else { return Ok(()) };
-        // Another attempt would fail too, and every cluster can be deleted.
+        // Another attempt would fail too, and the deletion has begun. The gateway checks this before it starts one.
         if matches!(error.code, 413 | 507) {
             let cluster = cluster.status.logical_cluster.as_deref();
             tracing::warn!(cluster, %error, "deleting a cluster without keeping it for a restore");
@@ -181,6 +191,27 @@ impl clusters::DeletedClusterKeeper for Transfers {
 }
 
 impl Transfers {
+    /// Returns the reason why a cluster with volumes and no expiry would not be kept if it were deleted now.
+    pub(crate) async fn obstacle_to_keeping(&self, cluster: &Cluster) -> Result<Option<String>, ApiError> {
+        let Some(logical_cluster) = cluster.status.logical_cluster.as_deref() else { return Ok(None) };
+        if cluster.is_temporary() {
+            return Ok(None);
+        }
+        let files = self.kept.directories.of_deletion(owner_of(logical_cluster), logical_cluster, Timestamp::now());
+        if with_files(&files, DeletedFiles::cluster_volumes).await?.is_empty() {
+            return Ok(None);
+        }
+        if !self.has_room().await? {
+            return Ok(Some(DISK_IS_FULL.to_owned()));
+        }
+        let _permit = self.kept.writes.acquire().await.map_err(ApiError::internal)?;
+        match self.registry.read_cluster(logical_cluster).await {
+            Err(error) if error.code == 413 => Ok(Some(error.to_string())),
+            // After any other error, the deletion waits until the cluster can be kept.
+            Ok(_) | Err(_) => Ok(None),
+        }
+    }
+
     async fn keep_deleted(&self, workspace: &str, cluster: &Cluster) -> Result<(), ApiError> {
         let Some(logical_cluster) = cluster.status.logical_cluster.as_deref() else { return Ok(()) };
         let Some(requested_at) = &cluster.metadata.deletion_timestamp else { return Ok(()) };
@@ -198,7 +229,7 @@ impl Transfers {
 
         let _permit = self.kept.writes.acquire().await.map_err(ApiError::internal)?;
         if !volumes.is_empty() && !self.make_room().await? {
-            return Err(ApiError::new(507, "InsufficientStorage", "the host's disk is nearly full"));
+            return Err(ApiError::new(507, "InsufficientStorage", DISK_IS_FULL));
         }
         let content = self.read_content(cluster, logical_cluster).await?;
         let name = cluster.metadata.name.clone().unwrap_or_default();
@@ -258,7 +289,7 @@ impl Transfers {
             created_at: record.deleted_at,
             cluster: record.name,
             workspace: selection.workspace.is_none().then_some(record.workspace),
-            kept_until: now.checked_add(RETENTION.saturating_sub(age)).ok(),
+            kept_until: kept_until(record.deleted_at, age, now),
             ..ClusterBackup::default()
         };
         Ok(self.kept.list(selection).await?.into_iter().map(describe).collect())
@@ -288,5 +319,23 @@ impl Transfers {
             purged.push(files.id);
         }
         Ok(purged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_the_retention_moves_only_with_an_outage() {
+        let retention = |age_seconds, now_seconds| {
+            let now = Timestamp::from_second(now_seconds).unwrap();
+            let end = kept_until(Timestamp::UNIX_EPOCH, Duration::from_secs(age_seconds), now).unwrap();
+            end.duration_since(Timestamp::UNIX_EPOCH)
+        };
+        for (age_seconds, now_seconds) in [(0, 1), (0, 299), (300, 10), (86_400, 86_500)] {
+            assert_eq!(retention(age_seconds, now_seconds), SignedDuration::from_hours(7 * 24));
+        }
+        assert_eq!(retention(300, 86_400 + 400), SignedDuration::from_hours(8 * 24));
     }
 }

@@ -133,6 +133,11 @@ impl Restores {
     }
 }
 
+fn backups_disabled(cause: &str) -> ApiError {
+    let message = format!("{cause}; its operator can enable them");
+    ApiError::new(403, "Forbidden", message).with_cli_hint(" with `serve --backup-to`")
+}
+
 fn too_many_restores(interval: Duration) -> ApiError {
     let minutes = interval.as_secs() / 60;
     let message =
@@ -142,9 +147,7 @@ fn too_many_restores(interval: Duration) -> ApiError {
 
 impl Transfers {
     fn require_repository(&self) -> Result<&Repository, ApiError> {
-        let message = "this server has no scheduled backups; its operator can enable them";
-        let disabled = || ApiError::new(403, "Forbidden", message).with_cli_hint(" with `serve --backup-to`");
-        self.repository.as_ref().ok_or_else(disabled)
+        self.repository.as_ref().ok_or_else(|| backups_disabled("this server has no scheduled backups"))
     }
 
     /// The ID of this server in its repository.

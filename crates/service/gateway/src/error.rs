@@ -162,6 +162,11 @@ impl Error {
         Self { reason: Some("RoleRequired"), ..ErrorKind::Forbidden.with(message) }
     }
 
+    /// Refuses a deletion that could not be undone. The console then offers to delete the cluster for good.
+    pub(crate) fn cannot_keep(message: impl ToString) -> Self {
+        Self { reason: Some("CannotKeep"), ..ErrorKind::Conflict.with(message) }
+    }
+
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.reason == Some(OUT_OF_SPACE)
     }

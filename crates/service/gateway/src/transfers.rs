@@ -91,6 +91,9 @@ pub trait Transfers: Send + Sync + 'static {
     /// Lists the account's deleted clusters that the server keeps, or those with the name `cluster`, newest first.
     async fn list_deleted(&self, account: &Account, cluster: Option<&str>) -> Result<Vec<ClusterBackup>>;
 
+    /// Returns the reason why a cluster with volumes and no expiry would not be kept if it were deleted now.
+    async fn obstacle_to_keeping(&self, cluster: &Cluster) -> Result<Option<String>>;
+
     /// Erases the account's deleted clusters with this name, or only the one with the ID `backup`. Returns their IDs.
     async fn purge_deleted(&self, account: &Account, cluster: &str, backup: Option<&str>) -> Result<Vec<String>>;
 

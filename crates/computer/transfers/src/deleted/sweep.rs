@@ -120,22 +120,21 @@ impl Transfers {
         Ok(has_returned && with_files(files, move |files| files.shares_volumes(&record)).await?)
     }
 
+    /// Whether the disk has enough free space for the deleted clusters to stay.
+    pub(super) async fn has_room(&self) -> Result<bool, ApiError> {
+        let directory = ClustersDirectory::new(&self.disk.state_dir).path().to_owned();
+        let (free_bytes, total_bytes) = blocking(move || backup::file_system_space(&directory)).await?;
+        Ok(free_bytes >= reserve_bytes(total_bytes))
+    }
+
     /// Purges the oldest deleted clusters while the disk is short of space. Returns false if it still is.
     pub(super) async fn make_room(&self) -> Result<bool, ApiError> {
-        loop {
-            let directory = ClustersDirectory::new(&self.disk.state_dir).path().to_owned();
-            let (free_bytes, total_bytes) = blocking(move || backup::file_system_space(&directory)).await?;
-            if free_bytes >= reserve_bytes(total_bytes) {
-                return Ok(true);
-            }
+        while !self.has_room().await? {
             let Some(KeptCluster { files, .. }) = oldest(self.kept.list(ALL).await?) else { return Ok(false) };
-            tracing::warn!(
-                id = files.id,
-                free_bytes,
-                "purging a deleted cluster early, because the disk is nearly full"
-            );
+            tracing::warn!(id = files.id, "purging a deleted cluster early, because the disk is nearly full");
             self.kept.purge(&files).await?;
         }
+        Ok(true)
     }
 }
 

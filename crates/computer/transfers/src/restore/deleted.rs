@@ -2,7 +2,7 @@
 //!
 //! A restore under its own name links the volumes back, and then purges those files. Any other restore copies them.
 
-use super::{Requester, Restore, Selection};
+use super::{Requester, Restore, Selection, backups_disabled};
 use crate::deleted::{Content, KeptCluster, Revocations, reserve_bytes};
 use crate::{Destination, Protections, Transfers, api_error, secrets, settings};
 use api::Cluster;
@@ -58,6 +58,13 @@ impl Transfers {
         selection: Selection<'_>,
     ) -> Result<Vec<ClusterBackup>, ApiError> {
         let mut listed = self.list_deleted(selection).await?;
+        if listed.is_empty()
+            && self.repository.is_none()
+            && let Some(name) = selection.name
+        {
+            let cause = format!("this server keeps no deleted cluster {name:?}, and has no scheduled backups");
+            return Err(backups_disabled(&cause));
+        }
         if listed.is_empty() || self.repository.is_some() {
             match self.scheduled_backups(requester, selection).await {
                 Ok(backups) => listed.extend(backups),

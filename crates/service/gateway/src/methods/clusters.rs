@@ -12,7 +12,7 @@ use crate::cluster::{ClusterName, Phase, check_not_draining, name_of, new_cluste
 use crate::permissions::Action;
 use crate::permissions::test_clusters::TOKEN_ISSUER_PREFIX;
 use crate::service::Gateway;
-use crate::{Error, Result};
+use crate::{CliHint as _, Error, Result};
 use api::access::AccessMode;
 use api::account::{CertificateRecord, MemberRole};
 use api::{Cluster, ClusterSpec};
@@ -113,11 +113,19 @@ async fn patch_spec(caller: &Caller, name: &str, spec: Value) -> Result<Cluster>
 
 /// `deleteCluster`.
 pub(crate) async fn delete(Call { caller, input }: Call) -> Result<Value> {
-    let name = input.cluster_name()?;
+    #[derive(Deserialize)]
+    struct Deletion {
+        name: ClusterName,
+        force: Option<bool>,
+    }
+    let Deletion { name, force } = input.parse()?;
     let _lock = caller.gateway.lock_account(&caller.account.did).await;
     let cluster = caller.cluster(&name).await?;
     if caller.permissions().is_some_and(|permissions| !permissions.allows(Action::Delete)) {
         caller.check_test_cluster(&cluster)?;
+    }
+    if force != Some(true) && Phase::of(&cluster) != Phase::Draining {
+        check_can_be_kept(&caller.gateway, &cluster).await?;
     }
     if caller.account.did.is_operator() {
         // The operator's own certificates end with the cluster, whose API serves them until then.
@@ -135,6 +143,18 @@ pub(crate) async fn delete(Call { caller, input }: Call) -> Result<Value> {
             Ok(json!({"phase": Phase::Draining}))
         }
     }
+}
+
+/// Refuses a deletion that would erase volumes which the server normally keeps for a restore.
+async fn check_can_be_kept(gateway: &Gateway, cluster: &Cluster) -> Result<()> {
+    let Some(transfers) = &gateway.options.transfers else { return Ok(()) };
+    let Some(obstacle) = transfers.obstacle_to_keeping(cluster).await? else { return Ok(()) };
+    let name = name_of(cluster);
+    let message = format!(
+        "cluster {name:?} was not deleted, because it cannot be kept for a restore: {obstacle}. Purging deletes it and \
+         its volumes for good"
+    );
+    Err(Error::cannot_keep(message).with_cli_hint(format!(" (CLI: `cluster delete {name} --purge`)")))
 }
 
 /// `listClusters`.

@@ -254,7 +254,7 @@ mod long {
             matches!(checksums.lines().collect::<Vec<_>>()[..], [expected, found, "before"] if expected == found),
             "the volume's data is corrupt: {checksums}"
         );
-        env.run(&["cluster", "delete", "full"])?;
+        env.run(&["cluster", "delete", "full", "--purge"])?;
         env.crash();
         drop(disk);
         env.start()?;

@@ -114,9 +114,10 @@ impl Backend {
         self.procedure(method, json!({"name": name})).await.map(drop)
     }
 
-    /// Also succeeds if the cluster is gone, for example because it has just expired.
-    pub(super) async fn delete_if_present(&self, name: &str) -> Result<()> {
-        match self.procedure("deleteCluster", json!({"name": name})).await {
+    /// Also succeeds if the cluster is gone, for example because it has just expired. Without `force`, fails if the
+    /// server cannot keep the cluster's volumes for a restore.
+    pub(super) async fn delete_if_present(&self, name: &str, force: bool) -> Result<()> {
+        match self.procedure("deleteCluster", json!({"name": name, "force": force})).await {
             Err(error) if error_name(&error) == Some("ClusterNotFound") => Ok(()),
             result => result.map(drop),
         }

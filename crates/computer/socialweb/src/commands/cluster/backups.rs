@@ -184,10 +184,13 @@ pub(crate) async fn restore_from_backup(
         }
     };
     // The server checks this too, but its message cannot name the flag.
-    ensure!(
-        options.in_place || !exists,
-        "cluster {name:?} already exists; choose a new name with --as, or replace its content with --in-place"
-    );
+    if exists && !options.in_place {
+        // A deleted cluster does not replace an existing one. A failure of this query only makes the advice less exact.
+        let kept = client.cluster_backups(&[("cluster", source), ("deleted", "true")]).await.unwrap_or_default();
+        let is_deleted = kept.iter().any(|deleted| deleted.id == backup);
+        let alternative = if is_deleted { "" } else { ", or replace its content with --in-place" };
+        anyhow::bail!("cluster {name:?} already exists; choose a new name with --as{alternative}");
+    }
     let mut parameters = json!({
         "source": source,
         "backup": backup,

@@ -37,7 +37,7 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, flags: Fl
     if is_interactive && !yes && cluster.metadata.deletion_timestamp.is_none() {
         confirm(backend, name, &cluster).await?;
     }
-    backend.delete_if_present(name).await?;
+    backend.delete_if_present(name, purge).await?;
     // A restored cluster needs new kubeconfigs, so the contexts are useless even if the wait fails.
     remove_contexts(&backend.context_name(name), &cluster);
     let may_be_kept = !cluster.is_temporary() && !cluster.status.volumes.is_empty();

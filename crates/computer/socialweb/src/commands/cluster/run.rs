@@ -151,7 +151,7 @@ async fn clean_up(backend: &Backend, cluster: &Cluster, signals: &Signals) {
 async fn delete_unless_replaced(backend: &Backend, cluster: &Cluster) -> Result<()> {
     let name = name_of(cluster);
     if backend.find(name).await?.is_some_and(|current| current.metadata.uid == cluster.metadata.uid) {
-        backend.delete_if_present(name).await?;
+        backend.delete_if_present(name, false).await?;
     }
     Ok(())
 }

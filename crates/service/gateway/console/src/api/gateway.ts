@@ -172,7 +172,7 @@ export const gateway = {
   controlPlaneUp: (name: string) => postJson(`${CLUSTER}.controlPlaneUp`, { name }),
   controlPlaneDown: (name: string) => postJson(`${CLUSTER}.controlPlaneDown`, { name }),
   wakeCluster: (name: string) => postJson(`${GATEWAY}.wakeCluster`, { name }),
-  deleteCluster: (name: string) => postJson(`${CLUSTER}.deleteCluster`, { name }),
+  deleteCluster: (name: string, force: boolean) => postJson(`${CLUSTER}.deleteCluster`, { name, force }),
   updateCluster: (name: string, spec: Settings) => postJson(`${GATEWAY}.updateCluster`, { name, spec }),
   forkCluster: (source: string, name: string, options: CopyOptions) =>
     postJson(`${GATEWAY}.forkCluster`, { source, name, ...options }, COPY_TIMEOUT_MS),

@@ -3,11 +3,12 @@
 import { type Account, clusterState, describePreview, findCluster } from "../api/account";
 import { type Cluster, gateway } from "../api/gateway";
 import { type Health, problemsOf } from "../api/health";
+import { ResponseError } from "../api/http";
 import { needsRole } from "../api/roles";
 import { h } from "../core/dom";
 import { clusterLink } from "../core/router";
 import { findCondition } from "../kubernetes/status";
-import { Button, Field, bind } from "../ui/controls";
+import { Button, Checkbox, Field, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Badge } from "../ui/display";
 import { toast, toastError } from "../ui/toast";
@@ -71,19 +72,32 @@ export function openCreateDialog(account: Account): void {
 
 export function openDeleteDialog(account: Account, name: string): void {
   const form = { name: "" };
+  // The server refuses to delete a cluster that it cannot keep for a restore, unless the request accepts that.
+  const purge = { isOffered: false, isAccepted: false };
   openDialog({
     title: `Delete ${name}?`,
     description:
       "Its apps, objects, vault, volumes and logs are deleted. Its URLs, domains, kubeconfigs, share links and header " +
       "secrets stop working, and the roles and invitations for this cluster end. " +
-      "If it has volumes and no expiry, you can restore it for 7 days, and its volumes count toward your limit." +
+      "If it has volumes and no expiry, you can restore it for 7 days, and its volumes count toward your limit. " +
+      "It is erased earlier if the server's disk becomes nearly full." +
       (account.value?.backups ? " Its backups remain until they expire." : ""),
-    fields: () => <Field id="name" label={`Type “${name}” to confirm`} {...bind(form, "name")} />,
+    fields: () => [
+      <Field id="name" label={`Type “${name}” to confirm`} {...bind(form, "name")} />,
+      purge.isOffered && (
+        <Checkbox state={purge} name="isAccepted">
+          Purge it if it cannot be kept
+        </Checkbox>
+      ),
+    ],
     submitLabel: "Delete cluster",
     destructive: true,
     canSubmit: () => form.name.trim() === name,
     submit: async () => {
-      await gateway.deleteCluster(name);
+      await gateway.deleteCluster(name, purge.isAccepted).catch((error: unknown) => {
+        purge.isOffered ||= error instanceof ResponseError && error.reason === "CannotKeep";
+        throw error;
+      });
       location.hash = "#/";
       toast(`Deleting ${name}.`);
       await account.refresh();

@@ -69,6 +69,8 @@ fn a_deleted_cluster_returns_as_it_was_and_as_a_copy() -> Result<()> {
     // The name is free, and the restore does not replace its new cluster.
     env.run(&["cluster", "create", "shop"])?;
     expect_error(env.run(&["cluster", "restore", "shop", "--in-place"]), "delete the present one first")?;
+    let refusal = format!("{:#}", env.run(&["cluster", "restore", "shop"]).unwrap_err());
+    ensure!(refusal.contains("a new name with --as") && !refusal.contains("--in-place"), "{refusal}");
     assert_eq!(run_json(&env, &["cluster", "delete", "shop"])?, json!({"deleted": "shop"}));
 
     env.stop()?;
@@ -227,6 +229,8 @@ fn the_oldest_deleted_cluster_gives_way_when_the_disk_is_short() -> Result<()> {
         let volume = create(&env, name, &[], "64Mi")?;
         File::options().write(true).open(volume)?.write_all_at(&vec![1; 32 << 20], 16 * MIB)?;
     }
+    create(&env, "temporary", &["--expires-after=1h"], "16Mi")?;
+    env.run(&["cluster", "create", "empty"])?;
     env.run(&["cluster", "delete", "older"])?;
     env.run(&["cluster", "delete", "newer"])?;
     assert_eq!(kept_names(&env)?, ["newer", "older"]);
@@ -236,9 +240,19 @@ fn the_oldest_deleted_cluster_gives_way_when_the_disk_is_short() -> Result<()> {
     expect_error(env.run(&["cluster", "restore", "newer", "--as=copy"]), "a restore in place needs none")?;
     env.run(&["cluster", "restore", "newer", "--in-place"])?;
 
-    // A full disk does not prevent the deletion that frees it.
+    // A deletion that cannot be kept is refused, and changes nothing.
+    let kubectl = env.kubectl("last")?;
     disk.fill(0)?;
-    assert_eq!(run_json(&env, &["cluster", "delete", "last"])?, json!({"deleted": "last"}));
+    let advice = "nearly full. Purging deletes it and its volumes for good (CLI: `cluster delete last --purge`)";
+    expect_error(env.run(&["cluster", "delete", "last"]), advice)?;
+    kubectl.get("pvc/data")?;
+
+    // A full disk does not prevent the deletions that free it.
+    env.run(&["cluster", "delete", "empty"])?;
+    env.run(&["cluster", "delete", "temporary"])?;
+    assert_eq!(run_json(&env, &["cluster", "delete", "last", "--purge"])?, json!({"deleted": "last"}));
+    env.root_kubectl().run_ok(&["delete", "cluster/newer"])?;
     assert_eq!(kept_names(&env)?, [""; 0]);
+    expect_error(env.run(&["cluster", "restore", "last", "--in-place"]), "keeps no deleted cluster")?;
     env.teardown()
 }
