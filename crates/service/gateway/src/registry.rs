@@ -6,6 +6,7 @@
 pub(crate) mod defaults;
 pub(crate) mod images;
 pub(crate) mod loaded_images;
+pub(crate) mod missing_images;
 pub(crate) mod pinning;
 pub(crate) mod pull_scope;
 pub(crate) mod tokens;

@@ -7,6 +7,7 @@ use crate::auth::{Access, Caller};
 use crate::cluster::{ClusterName, Phase, check_not_draining};
 use crate::methods::clusters::{check_spec, public_object};
 use crate::methods::{Call, Input};
+use crate::registry::missing_images;
 use crate::service::Gateway;
 use crate::sessions::Session;
 use crate::{Account, BackupScope, ClusterBackup, Error, ErrorKind, RestoreRequest, RestoredCluster, Result};
@@ -204,7 +205,10 @@ pub(crate) async fn import(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&
     let _permit = caller.admit_transfer()?;
     let archive = until_access_ends(body.into_data_stream().map_err(io::Error::other).boxed(), caller.clone());
     let cluster = transfers(gateway)?.import(&caller.account, &name, options, filter, archive).await?;
-    Ok(Json(output(&caller, cluster)).into_response())
+    let notes = Vec::from_iter(missing_images::describe(&caller, &cluster).await);
+    let mut result = output(&caller, cluster);
+    result["notes"] = json!(notes);
+    Ok(Json(result).into_response())
 }
 
 /// Returns the filter that drops the settings of a copy, or checks them. `origin` and `verb` are words of its error.

@@ -52,6 +52,7 @@ impl<'a> TransferClient<'a> {
         download(self.request(Method::GET, "exportCluster", &[("name", name)]), file).await
     }
 
+    /// Returns the new cluster, and the server's notes about it.
     pub(crate) async fn import(
         &self,
         file: &Path,
@@ -59,7 +60,7 @@ impl<'a> TransferClient<'a> {
         stopped: bool,
         default_settings: bool,
         copy: CopyFlags,
-    ) -> Result<Cluster> {
+    ) -> Result<(Cluster, Vec<String>)> {
         let open = || File::open(file).with_context(|| format!("cannot read {}", file.display()));
         let mut source = open()?;
         let status = StatusLine::start(format!("importing {}", file.display()));
@@ -76,7 +77,9 @@ impl<'a> TransferClient<'a> {
             vec![("name", name), ("stopped", flag(stopped)), ("defaultSettings", flag(default_settings))];
         parameters.extend_from_slice(&copy.parameters());
         let request = self.request(Method::POST, "importCluster", &parameters).header(header::CONTENT_TYPE, MEDIA_TYPE);
-        field(&read_json(check(remote::send_stream(request, body).await).await?).await?, "cluster")
+        let response = read_json(check(remote::send_stream(request, body).await).await?).await?;
+        let notes: Option<Vec<String>> = field(&response, "notes")?;
+        Ok((field(&response, "cluster")?, notes.unwrap_or_default()))
     }
 
     pub(crate) async fn list_backups(&self, parameters: &[(&str, &str)]) -> Result<Value> {

@@ -7,6 +7,7 @@ use crate::arguments::access::CopyFlags;
 use crate::arguments::{ExportOptions, ForkOptions, ImportOptions};
 use crate::commands::transfer::TransferClient;
 use crate::output::Format;
+use crate::remote::printable;
 use anyhow::{Context, Result};
 use api::Cluster;
 use serde_json::json;
@@ -52,8 +53,9 @@ pub(super) async fn import(backend: &Backend, output: Format, options: ImportOpt
     anyhow::ensure!(backend.find(&name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
     let client = TransferClient::new(&backend.session).await?;
     let started = Instant::now();
-    let cluster = client.import(&file, &name, stopped, default_settings, copy).await;
-    let cluster = cluster.with_context(|| format!("cannot import {}", file.display()))?;
+    let imported = client.import(&file, &name, stopped, default_settings, copy).await;
+    let (cluster, notes) = imported.with_context(|| format!("cannot import {}", file.display()))?;
+    notes.iter().for_each(|note| eprintln!("note: {}", printable(note)));
     report(backend, output, &name, cluster, copy, started).await
 }
 

@@ -179,9 +179,10 @@ export const gateway = {
   createExportLink: (name: string) =>
     postJson<{ url: string }>(`${GATEWAY}.createExportLink`, { name }, COPY_TIMEOUT_MS),
   /** The browser reads the file as it sends it. A large one can take hours, and the gateway ends a stalled upload. */
-  importCluster: (name: string, archive: Blob, options: CopyOptions) => {
+  importCluster: async (name: string, archive: Blob, options: CopyOptions) => {
     const request = { method: "POST", headers: { "content-type": "application/octet-stream" }, body: archive };
-    return send(withQuery(`${GATEWAY}.importCluster`, { name, ...options }), request, NO_TIMEOUT);
+    const response = await send(withQuery(`${GATEWAY}.importCluster`, { name, ...options }), request, NO_TIMEOUT);
+    return (await response.json()) as { notes?: string[] };
   },
   /** Without a cluster, lists the newest backup of each. */
   listBackups: (cluster: string | undefined, signal: AbortSignal) =>

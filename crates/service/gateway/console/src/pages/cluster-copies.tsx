@@ -5,7 +5,7 @@ import { type Account, findCluster } from "../api/account";
 import { type Backup, type CopyOptions, gateway } from "../api/gateway";
 import { ResponseError } from "../api/http";
 import { h } from "../core/dom";
-import { formatDate, formatTime } from "../core/format";
+import { formatDate, formatTime, sentence } from "../core/format";
 import { clusterLink } from "../core/router";
 import { Checkbox, Field, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
@@ -66,8 +66,9 @@ export function openImportDialog(account: Account): void {
     submit: async () => {
       const name = form.name.trim();
       if (!archive) throw new Error("Choose the archive to import.");
-      await gateway.importCluster(name, archive, toCopyOptions(form));
+      const { notes = [] } = await gateway.importCluster(name, archive, toCopyOptions(form));
       await openCluster(account, name);
+      if (notes.length > 0) toastUntilDismissed(notes.map((note) => sentence(note)).join(" "));
     },
   });
 }

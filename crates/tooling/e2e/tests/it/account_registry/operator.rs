@@ -75,6 +75,14 @@ fn only_the_operators_clusters_pull_its_uploaded_images() -> Result<()> {
     let stored: Vec<Value> = serde_json::from_str(&run(env, "admin image list -o=json")?)?;
     ensure!(stored.iter().all(|image| image["source"] == "pulled" || image["name"] == IMAGE), "{stored:?}");
 
+    let archive = env.directory().join("shop.cluster").display().to_string();
+    run(env, &format!("cluster export shop {archive}"))?;
+    let import = cli.run(&format!("cluster import {archive} copy --stopped --default-settings"))?;
+    let notes = import.errors.clone();
+    import.ok()?;
+    ensure!(notes.contains(&deployed) && notes.contains(&loaded) && notes.contains("push its image"), "{notes}");
+
+    cli.output("cluster delete copy")?;
     cli.output("cluster delete thief")?;
     run(env, "cluster delete shop")?;
     fixture.gateway.env.teardown()
