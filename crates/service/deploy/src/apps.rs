@@ -83,7 +83,7 @@ pub struct AppDetails {
     pub secrets: Vec<String>,
     /// The name of the claim at each mount path.
     pub volumes: BTreeMap<String, String>,
-    /// The host names of the Ingress.
+    /// The host names of the Ingress. In a copy, its own names replace those of its source.
     pub domains: Vec<String>,
     /// The releases that a rollback can select, newest first.
     pub releases: Vec<Release>,
@@ -249,7 +249,7 @@ impl AppDetails {
                 .collect(),
             other_volumes: claims.len().saturating_sub(volumes.len()),
             volumes,
-            domains: crate::hosts::hosts_of(&ingress).map(str::to_owned).collect(),
+            domains: crate::hosts::served_hosts(cluster, &ingress),
             releases: history.records.iter().map(|record| Release::of(record, record.number == current)).collect(),
         })
     }

@@ -5,6 +5,7 @@ use api::Cluster;
 use api::ingress::challenge_name;
 use api::short_names::REQUEST_ANNOTATION;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// Marks the Ingress of the service in front of a project, which has the cluster's subdomain itself. A wildcard certificate
 /// for the server's domain covers no name below that.
@@ -88,13 +89,35 @@ pub(crate) fn hosts_of(ingress: &Value) -> impl Iterator<Item = &str> {
     elements(&ingress["spec"]["rules"]).iter().filter_map(|rule| rule["host"].as_str())
 }
 
-/// Explains how to get `host` served. Returns `None` if the cluster owns it.
-pub(crate) fn explain_unserved(cluster: &Cluster, host: &str) -> Option<String> {
-    let subdomain = Address::of(cluster, cluster.metadata.name.as_deref()?)?.host;
+/// Returns the distinct names at which a cluster serves the rules of an Ingress.
+pub(crate) fn served_hosts(cluster: &Cluster, ingress: &Value) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    hosts_of(ingress).map(|host| served_host(cluster, host)).filter(|host| seen.insert(host.clone())).collect()
+}
+
+/// Returns the name for the host of a rule. A copy serves a host that it does not own in its own subdomain.
+pub(crate) fn served_host(cluster: &Cluster, host: &str) -> String {
+    let Some(Address { host: subdomain, .. }) = Address::of(cluster, crate::name_of(cluster)) else {
+        return host.to_owned();
+    };
+    if !cluster.is_copy() || owns(cluster, &subdomain, host) {
+        return host.to_owned();
+    }
+    let prefix = prefix_in_subdomain(host).unwrap_or_else(|| format!("{host}."));
+    format!("{prefix}{subdomain}")
+}
+
+fn owns(cluster: &Cluster, subdomain: &str, host: &str) -> bool {
     let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
     let matches = |owned: &str| owned == host || Some(owned) == wildcard.as_deref();
     let is_in_subdomain = host == subdomain || host.ends_with(&format!(".{subdomain}"));
-    if is_in_subdomain || cluster.own_hosts().any(matches) {
+    is_in_subdomain || cluster.own_hosts().any(matches)
+}
+
+/// Explains how to get `host` served. Returns `None` if the cluster owns it.
+pub(crate) fn explain_unserved(cluster: &Cluster, host: &str) -> Option<String> {
+    let subdomain = Address::of(cluster, cluster.metadata.name.as_deref()?)?.host;
+    if owns(cluster, &subdomain, host) {
         return None;
     }
     let logical_cluster = cluster.status.logical_cluster.as_deref().unwrap_or_default();
@@ -146,6 +169,19 @@ pub(crate) mod tests {
             let ingress = serde_json::json!({"spec": {"rules": [{"host": source_host}]}});
             assert_eq!(Address::of_app(&copy, app, &ingress).unwrap().host, expected, "{source_host}");
         }
+    }
+
+    #[test]
+    fn a_copy_lists_the_names_that_it_serves() {
+        let hosts = ["site-1a2b3c4d.apps.test", "shop-1.apps.test", "source.test", "granted.test"];
+        let rules = hosts.map(|host| serde_json::json!({"host": host}));
+        let ingress = serde_json::json!({"spec": {"rules": rules}});
+        let mut cluster = cluster();
+        assert_eq!(served_hosts(&cluster, &ingress), hosts);
+        let annotations = [(api::ingress::COPY_ANNOTATION, "true"), (HOSTS_ANNOTATION, "granted.test")];
+        cluster.metadata.annotations = Some(annotations.map(|(key, value)| (key.into(), value.into())).into());
+        let expected = ["shop-1.apps.test", "source.test.shop-1.apps.test", "granted.test"];
+        assert_eq!(served_hosts(&cluster, &ingress), expected);
     }
 
     #[test]

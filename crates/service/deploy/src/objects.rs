@@ -502,6 +502,7 @@ fn edit_ingress(ingress: &mut Value, settings: &Settings, cluster: &Cluster) {
     edit_list(&mut ingress["spec"], "rules", |rules| {
         rules.retain(|rule| !withdrawn.contains(text(&rule["host"])));
         rules.retain(|rule| !settings.is_unset(text(&rule["host"])));
+        rules.retain(|rule| !settings.is_unset(&crate::hosts::served_host(cluster, text(&rule["host"]))));
         for host in address.map(|address| &address.host).into_iter().chain(&domains) {
             if !rules.iter().any(|rule| rule["host"] == host.as_str()) {
                 rules.push(json!({"host": host, "http": http}));
