@@ -16,6 +16,7 @@ pub(super) use target::{Target, list_cluster_apps};
 pub(super) use wait::{OUTAGE_TIMEOUT, Wait, is_outage};
 
 use super::cluster::{Backend, access};
+use super::signals::Signals;
 use super::target::Change;
 use crate::arguments::deploy::DeployOptions;
 use crate::output::Format;
@@ -37,8 +38,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     if options.from.is_none()
         && let Some(file) = crate::compose::find(&options.image)
     {
-        project::run(paths, output, &options, &file).await?;
-        return Ok(ExitCode::SUCCESS);
+        return project::run(paths, output, &options, &file).await;
     }
     let source = Source::find(&options.image, options.from, options.architecture)?;
     let image = &options.image;
@@ -82,19 +82,51 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     settings.image = source.upload(&target.backend, &settings.name, options.architecture).await?;
     let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
     let deployed = target.deploy(run).await?;
+    let app = format!("{} --cluster {}", deployed.name, target.cluster);
+    let note = if deployed.unchanged {
+        format!("the app keeps its release; `{PROGRAM} app get {app}` shows it")
+    } else {
+        format!(
+            "the release continues on the server; `{PROGRAM} app get {app}` shows it, and \
+             `{PROGRAM} app rollback {app}` returns to an earlier one"
+        )
+    };
+    unless_interrupted(Box::pin(follow(&target, output, &options, &cluster_settings, &deployed)), &note).await
+}
+
+/// Runs the steps that follow a submission. A signal ends only these steps, so `note` tells what the server still does.
+async fn unless_interrupted(steps: impl Future<Output = Result<()>>, note: &str) -> Result<ExitCode> {
+    let signals = Signals::new().context("cannot handle signals")?;
+    match signals.unless_received(steps).await {
+        Ok(result) => result.map(|()| ExitCode::SUCCESS),
+        Err(code) => {
+            super::stdio::note(&printable(&format!("stopped waiting, but {note}")));
+            Ok(code)
+        }
+    }
+}
+
+/// Reports a submitted release, waits for it, and prints its URL.
+async fn follow(
+    target: &Target,
+    output: Format,
+    options: &DeployOptions,
+    cluster_settings: &ClusterSettings,
+    deployed: &Deployed,
+) -> Result<()> {
     report_cluster(&target.cluster, deployed.cluster_created, options.fork_of.as_deref(), deployed.expires_at);
-    target.report_new_fork(&cluster_settings, deployed.cluster_created);
-    report_objects(&deployed);
-    report_warnings(&deployed);
-    let Deployed { cluster, name, namespace, image, url, .. } = &deployed;
+    target.report_new_fork(cluster_settings, deployed.cluster_created);
+    report_objects(deployed);
+    report_warnings(deployed);
+    let Deployed { cluster, name, namespace, image, url, .. } = deployed;
     if deployed.unchanged {
         let state = if deployed.notes.is_empty() { "is unchanged, and is" } else { "is" };
         eprintln!("{} {state} not restarted", printable(name));
         if !options.no_wait {
-            wait_for_unchanged(&target, name, &options).await?;
+            wait_for_unchanged(target, name, options).await?;
         }
     } else if !options.no_wait {
-        let wait = Wait { target: &target, name, deployed_at: deployed.deployed_at(), flags: &options.wait };
+        let wait = Wait { target, name, deployed_at: deployed.deployed_at(), flags: &options.wait };
         target.report_blocked(wait.run_with_command(deployed.cluster_created).await).await?;
     } else if url.is_none() && deployed.objects.iter().any(|object| object["kind"] == "Ingress") {
         eprintln!("warning: {}", deploy::NO_INGRESS);
@@ -102,13 +134,11 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     if url.is_some() {
         access::print_visit_note(&target.backend, &target.cluster).await;
         if deployed.has_private_url && options.url_access.is_none() {
-            print_private_url_note(&target, &deployed).await;
+            print_private_url_note(target, deployed).await;
         }
     }
     let result = json!({"cluster": cluster, "namespace": namespace, "name": name, "image": image, "url": url});
-    output
-        .print(&result, || printable(&url.clone().unwrap_or_else(|| format!("deployment {name} is in {cluster}"))))?;
-    Ok(ExitCode::SUCCESS)
+    output.print(&result, || printable(&url.clone().unwrap_or_else(|| format!("deployment {name} is in {cluster}"))))
 }
 
 /// Connects to the server, and checks the login before the run spends time on a build.

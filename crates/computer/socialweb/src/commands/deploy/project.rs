@@ -3,20 +3,22 @@
 mod watch;
 
 use super::target::Target;
-use super::{check_cluster_name, cluster_settings, images, report_cluster, to_yaml};
+use super::{check_cluster_name, cluster_settings, images, report_cluster, to_yaml, unless_interrupted};
 use crate::arguments::deploy::DeployOptions;
 use crate::commands::cluster::access::print_visit_note;
 use crate::compose;
 use crate::output::Format;
 use crate::paths::Paths;
+use crate::program::PROGRAM;
 use crate::remote::printable;
 use anyhow::{Context, Result, bail};
 use deploy::project::{DeployedProject, Plan, Project, front_service};
 use serde_json::{Value, json};
 use std::path::Path;
+use std::process::ExitCode;
 use watch::Watch;
 
-pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, file: &Path) -> Result<()> {
+pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, file: &Path) -> Result<ExitCode> {
     reject_container_flags(options)?;
     let mut translation = compose::read(file, options.name.as_deref(), &options.env_files, options.architecture)?;
     warn(&std::mem::take(&mut translation.warnings));
@@ -50,19 +52,28 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
              Secret values are left empty"
         );
         let manifests = to_yaml(&deployed.objects);
-        return output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests);
+        output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests)?;
+        return Ok(ExitCode::SUCCESS);
     }
-    report_cluster(&target.cluster, deployed.cluster_created, options.fork_of.as_deref(), deployed.expires_at);
-    target.report_new_fork(&cluster_settings, deployed.cluster_created);
-    report_changes(&deployed);
-    if !options.no_wait {
-        let outcome = Watch { target: &target, deployed: &deployed, flags: &options.wait }.run().await;
-        target.report_blocked(outcome).await?;
-    }
-    if deployed.services.iter().any(|service| service.url.is_some()) {
-        print_visit_note(&target.backend, &target.cluster).await;
-    }
-    print_result(output, &target.cluster, project, &deployed)
+    let cluster = &target.cluster;
+    let note = format!(
+        "the run continues on the server; `{PROGRAM} app list --cluster {cluster}` shows its services, and \
+         deploying the earlier version of the project undoes it"
+    );
+    let steps = async {
+        report_cluster(&target.cluster, deployed.cluster_created, options.fork_of.as_deref(), deployed.expires_at);
+        target.report_new_fork(&cluster_settings, deployed.cluster_created);
+        report_changes(&deployed);
+        if !options.no_wait {
+            let outcome = Watch { target: &target, deployed: &deployed, flags: &options.wait }.run().await;
+            target.report_blocked(outcome).await?;
+        }
+        if deployed.services.iter().any(|service| service.url.is_some()) {
+            print_visit_note(&target.backend, &target.cluster).await;
+        }
+        print_result(output, &target.cluster, project, &deployed)
+    };
+    unless_interrupted(Box::pin(steps), &note).await
 }
 
 fn warn(warnings: &[String]) {

@@ -2,13 +2,35 @@
 
 use super::{SHOP_SCRIPT, deploy_script, site};
 use crate::remote_cli::Fixture;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use e2e::gateway::string;
 use e2e::ingress::LISTEN_FLAG;
 use e2e::{Artifacts, Cli, IMAGE, Mode, TestEnv, WAIT_TIMEOUT, archive_with_config, until};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
+use std::io::{BufRead, BufReader, Read};
+use std::process::Stdio;
 
 const CRASH: &str = "echo broken >> /data/index.html; echo boom; exit 3";
+
+/// Presses Ctrl-C while `deploy` waits for the app `web`, which never becomes ready.
+fn interrupt_deploy(cli: &Cli) -> Result<()> {
+    let mut command = cli.command(&format!("deploy {IMAGE} --name web --cluster shop --port 80 -- sleep infinity"));
+    let mut child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    let mut stderr = BufReader::new(child.stderr.take().context("the command has no stderr")?);
+    let mut output = String::new();
+    while !output.contains("applied ") {
+        ensure!(stderr.read_line(&mut output)? > 0, "{output}");
+    }
+    kill_process(Pid::from_child(&child), Signal::INT)?;
+    stderr.read_to_string(&mut output)?;
+    assert_eq!(child.wait()?.code(), Some(130), "{output}");
+    ensure!(
+        output.contains("continues on the server") && output.contains("app rollback web --cluster shop"),
+        "{output}"
+    );
+    Ok(())
+}
 
 #[test]
 fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
@@ -35,6 +57,7 @@ fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
     deploy_script(cli, &first.replace("=first", "=again"), SHOP_SCRIPT)?.ok()?;
     site.expect("/", 200, "broken\nfirst\nagain\n")?;
     assert_eq!(cli.json("app delete shop --delete-volumes")?["keptClaims"], json!([]));
+    interrupt_deploy(cli)?;
     cli.output("cluster delete shop")?;
     fixture.gateway.env.teardown()
 }
