@@ -38,7 +38,7 @@ fn ensure<M: Into<String>>(condition: bool, message: impl FnOnce() -> M) -> Resu
 /// factor between the units without `i`.
 pub fn size_mib(text: &str, base: f64) -> Result<u32> {
     const MIB: f64 = 1024.0 * 1024.0;
-    let invalid = || SyntaxError::new("expected a size such as 512Mi, 2Gi or 1Ti; a number without a unit is in MiB");
+    let invalid = || SyntaxError::new("expected a size such as 512Mi, 2Gi or 1Ti");
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
     let unit_bytes = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "mi" | "mib" => MIB,
@@ -88,7 +88,15 @@ pub fn volume(text: &str) -> Result<Volume> {
     Ok(Volume::new(path, Some(size_mib(size.trim(), DECIMAL_BASE)?)))
 }
 
-/// Parses a list of volumes. The words between two paths are the size of the first.
+/// Like [`volume`], but a size needs a unit. A user who types `2` into a form rarely means 2 MiB.
+fn volume_with_unit(text: &str) -> Result<Volume> {
+    let parsed = volume(text)?;
+    let lacks_unit = parsed.size_mib.is_some() && !text.ends_with(char::is_alphabetic);
+    ensure(!lacks_unit, || "the size needs a unit, as in 2Gi or 512Mi")?;
+    Ok(parsed)
+}
+
+/// Parses a form's list of volumes. The words between two paths are the size of the first.
 pub fn volumes(text: &str) -> Result<Vec<Volume>> {
     let mut items: Vec<String> = Vec::new();
     for word in list(text) {
@@ -101,7 +109,7 @@ pub fn volumes(text: &str) -> Result<Vec<Volume>> {
             _ => items.push(word.to_owned()),
         }
     }
-    items.iter().map(|item| volume(item).map_err(|error| error.within(format!("{item:.80}")))).collect()
+    items.iter().map(|item| volume_with_unit(item).map_err(|error| error.within(format!("{item:.80}")))).collect()
 }
 
 /// Splits a command into words, with the quotes and backslashes of a POSIX shell. No error contains a part of it.
@@ -150,7 +158,7 @@ mod tests {
             ("/data, /logs", &[("/data", None), ("/logs", None)][..]),
             ("/data,/logs:1Gi\n", &[("/data", None), ("/logs", Some(1024))]),
             ("/data 2Gi", &[("/data", Some(2048))]),
-            ("/data: 2 GiB /logs 64", &[("/data", Some(2048)), ("/logs", Some(64))]),
+            ("/data: 2 GiB /logs 64Mi", &[("/data", Some(2048)), ("/logs", Some(64))]),
             (" ", &[]),
         ] {
             let expected: Vec<Volume> = expected.iter().map(|(path, size)| Volume::new(path, *size)).collect();
@@ -158,6 +166,7 @@ mod tests {
         }
         for (text, expected) in [
             ("/data logs", "/data:logs: expected a size"),
+            ("/logs 2", "/logs:2: the size needs a unit"),
             ("/data:1,5Gi", "expected a size"),
             ("/data:99999999999Gi", "less than 2048Ti"),
             ("./data:/data", "cannot be mounted"),
@@ -170,6 +179,7 @@ mod tests {
     fn one_volume_can_have_a_space_but_no_second_path() {
         assert_eq!(volume("/my data"), Ok(Volume::new("/my data", None)));
         assert_eq!(volume("/data 2Gi"), Ok(Volume::new("/data", Some(2048))));
+        assert_eq!(volume("/data:64"), Ok(Volume::new("/data", Some(64))));
         assert!(volume("/data, /logs").is_err() && volume("/data,/logs").is_err());
     }
 

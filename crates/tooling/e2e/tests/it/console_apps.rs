@@ -14,7 +14,7 @@ fn the_gateway_parses_a_form_and_refuses_what_its_user_has_not_named() -> Result
     let gateway = &fixture.gateway;
     let session = gateway.sign_in("first.test")?;
     let target = json!({"cluster": "busybox", "name": "busybox"});
-    let form = json!({"port": "80", "secrets": "export TOKEN='a$b'", "volumes": "/data 16Mi, /logs:16"});
+    let form = json!({"port": "80", "secrets": "export TOKEN='a$b'", "volumes": "/data 16Mi, /logs:16Mi"});
     gateway.call(&session, "deployImage", &json!({"image": IMAGE, "form": form}))?;
     let app = gateway.call(&session, "getApp", &target)?;
     ensure!(app["volumes"]["/data"].is_string() && app["volumes"]["/logs"].is_string(), "{app}");
