@@ -13,8 +13,8 @@ use crate::arguments::deploy::WaitFlags;
 use crate::output::{Format, StatusLine, table};
 use crate::paths::Paths;
 use crate::program::PROGRAM;
-use crate::remote::{gateway_nsid, printable};
-use anyhow::{Result, ensure};
+use crate::remote::{error_name, gateway_nsid, printable};
+use anyhow::{Result, anyhow, ensure};
 use api::volumes::VolumeStatus;
 use atproto::xrpc::Call;
 use deploy::{App, AppDetails, AppList, Release, Rollback, Rollout};
@@ -39,32 +39,49 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
     };
     let change = changed_cluster.as_deref().map_or(Change::None, Change::Cluster);
     let backend = Backend::new(target::connect(paths, &flags, change).await?);
-    if cluster.is_none() {
-        check_default_cluster(&backend, &command).await?;
+    let (verb, name) = match &command {
+        AppCommand::List => return list(&backend, output, cluster.as_deref()).await.map(|()| ExitCode::SUCCESS),
+        AppCommand::Get { name } => ("get", name),
+        AppCommand::Logs { name, .. } => ("logs", name),
+        AppCommand::Exec { name, .. } => ("exec", name),
+        AppCommand::Cancel { name } => ("cancel", name),
+        AppCommand::Run { name, .. } => ("run", name),
+        AppCommand::Rollback { name, .. } => ("rollback", name),
+        AppCommand::Delete { name, .. } => ("delete", name),
+        AppCommand::Restore(AppRestoreOptions { name, .. }) => ("restore", name),
+    };
+    // A restore can create the cluster.
+    if cluster.is_none() && !matches!(command, AppCommand::Restore(_)) {
+        let exists = backend.find(name).await?.is_some();
+        ensure!(exists, "there is no cluster {name:?}; pass --cluster with the one that `app list` shows");
     }
-    match &command {
-        AppCommand::List => list(&backend, output, cluster.as_deref()).await?,
-        AppCommand::Get { name } => get(&Target::new(backend, cluster_of(name)), output, name).await?,
-        AppCommand::Logs { name, lines, follow } => {
-            logs::run(&Target::new(backend, cluster_of(name)), output, name, *lines, *follow).await?
-        }
+    let target = Target::new(backend, cluster_of(name));
+    match Box::pin(operate(&target, output, &command)).await {
+        Err(error) if is_not_found(&error) => Err(explain_missing_app(&target, verb, name).await.unwrap_or(error)),
+        result => result,
+    }
+}
+
+async fn operate(target: &Target, output: Format, command: &AppCommand) -> Result<ExitCode> {
+    match command {
+        AppCommand::List => list(&target.backend, output, Some(target.cluster.as_str())).await?,
+        AppCommand::Get { name } => get(target, output, name).await?,
+        AppCommand::Logs { name, lines, follow } => logs::run(target, output, name, *lines, *follow).await?,
         AppCommand::Exec { name, command, no_tty } => {
-            return exec::run(&Target::new(backend, cluster_of(name)), name, command, *no_tty).await;
+            return exec::run(target, name, command, *no_tty).await;
         }
         AppCommand::Run { name, command, timeout } => {
             let command = deploy::command::Command { command: command.clone(), timeout_seconds: Some(*timeout) };
-            return run::run(&Target::new(backend, cluster_of(name)), name, &command).await;
+            return run::run(target, name, &command).await;
         }
         AppCommand::Cancel { name } => {
-            let stopped = Target::new(backend, cluster_of(name)).stop_commands(name, None).await?;
+            let stopped = target.stop_commands(name, None).await?;
             output.print(&json!({"stopped": stopped}), || match &stopped[..] {
                 [] => format!("{name} runs no command"),
                 ids => printable(&format!("stopping {}", ids.join(", "))),
             })?
         }
-        AppCommand::Restore(options) => {
-            restore::run(&Target::new(backend, cluster_of(&options.name)), output, options).await?
-        }
+        AppCommand::Restore(options) => restore::run(target, output, options).await?,
         AppCommand::Rollback { name, to, with_secrets, no_wait, wait } => {
             let rollback = Rollback {
                 revision: *to,
@@ -73,31 +90,32 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
                 ..Rollback::default()
             };
             let wait = if *no_wait { None } else { Some(wait) };
-            roll_back(&Target::new(backend, cluster_of(name)), output, name, &rollback, wait).await?
+            roll_back(target, output, name, &rollback, wait).await?
         }
         AppCommand::Delete { name, delete_volumes, no_wait } => {
-            delete(&Target::new(backend, cluster_of(name)), output, name, *delete_volumes, *no_wait).await?
+            delete(target, output, name, *delete_volumes, *no_wait).await?
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails with a hint if no cluster has the app's name.
-async fn check_default_cluster(backend: &Backend, command: &AppCommand) -> Result<()> {
-    let name = match command {
-        // A restore can create the cluster.
-        AppCommand::List | AppCommand::Restore(_) => return Ok(()),
-        AppCommand::Get { name }
-        | AppCommand::Logs { name, .. }
-        | AppCommand::Exec { name, .. }
-        | AppCommand::Cancel { name }
-        | AppCommand::Run { name, .. }
-        | AppCommand::Rollback { name, .. }
-        | AppCommand::Delete { name, .. } => name,
-    };
-    let cluster = backend.find(name).await?;
-    ensure!(cluster.is_some(), "there is no cluster {name:?}; pass --cluster with the one that `app list` shows");
-    Ok(())
+fn is_not_found(error: &anyhow::Error) -> bool {
+    error_name(error) == Some("NotFound")
+        || matches!(error.downcast_ref::<deploy::Error>(), Some(deploy::Error::NoApp(_)))
+}
+
+/// Returns an error with the names of the cluster's apps, if it has some and `name` is not among them.
+async fn explain_missing_app(target: &Target, verb: &str, name: &str) -> Option<anyhow::Error> {
+    let apps = target.list_apps().await.ok()?;
+    let names: Vec<&str> = apps.iter().map(|app| app.name.as_str()).collect();
+    if names.is_empty() || names.contains(&name) {
+        return None;
+    }
+    let cluster = &target.cluster;
+    let names = printable(&names.join(", "));
+    Some(anyhow!(
+        "the cluster {cluster} has no app {name:?}, only {names}; write `{PROGRAM} app {verb} APP --cluster {cluster}`"
+    ))
 }
 
 async fn list(backend: &Backend, output: Format, cluster: Option<&str>) -> Result<()> {

@@ -58,6 +58,10 @@ fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
     site.expect("/", 200, "broken\nfirst\nagain\n")?;
     assert_eq!(cli.json("app delete shop --delete-volumes")?["keptClaims"], json!([]));
     interrupt_deploy(cli)?;
+    for verb in ["get", "logs"] {
+        let error = cli.run(&format!("app {verb} shop"))?.expect_error("has no app \"shop\", only web")?;
+        ensure!(error.contains(&format!("app {verb} APP --cluster shop")), "{error}");
+    }
     cli.output("cluster delete shop")?;
     fixture.gateway.env.teardown()
 }
