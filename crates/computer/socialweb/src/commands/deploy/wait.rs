@@ -244,14 +244,15 @@ pub(super) async fn restore_advice(wait: &Wait<'_>) -> String {
          cluster to its last moment before the run. That discards all later writes, and those of the seconds before it"
     );
     let has_token = gateway_protocol::token_account(target.backend.session.login.token.expose()).is_some();
+    let conditional_advice = format!("{FACT}. If it is damaged, and the cluster had a continuous backup, {restore}");
     match continuous_backup_start(&target.backend, cluster).await {
         Ok(Some(start)) if deployed_at.parse().is_ok_and(|time: jiff::Timestamp| start <= time) => {
             format!("{FACT}. If it is damaged, {restore}")
         }
+        // The listed start can be up to a minute after the cluster's first moment.
+        Ok(Some(_)) => conditional_advice,
         // A token cannot list the backups.
-        Err(_) if has_token => {
-            format!("{FACT}. If it is damaged, and the server has a continuous backup, {restore}")
-        }
+        Err(_) if has_token => conditional_advice,
         _ => FACT.to_owned(),
     }
 }
