@@ -133,7 +133,9 @@ mod long {
         let (browser, callback) = authorize(gateway, &input, "ann")?;
         fixture.restart_with(&issuer.table("corp"))?;
         let response = follow(gateway, &browser, &callback)?;
-        assert_eq!(location(&response)?, gateway.url.join("/?return=%2Fdownload")?.as_str());
+        let destination = location(&response)?;
+        let (page, _) = destination.split_once("#session-key=").context("the redirect has no session key")?;
+        assert_eq!(page, gateway.url.join("/?return=%2Fdownload")?.as_str());
         did_of(gateway, &cookie(&response)?)?;
         fixture.gateway.env.teardown()
     }
