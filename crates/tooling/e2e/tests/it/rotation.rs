@@ -78,6 +78,9 @@ mod long {
     fn a_workload_runs_through_the_rotation_of_all_keys() -> Result<()> {
         let env = test_env()?;
         let old = save(&env, &env.cluster(CLUSTER, FAST_SCALE_DOWN)?, "old")?;
+        let records: Value =
+            serde_json::from_str(&env.run(&["cluster", "list-kubeconfigs", CLUSTER, "-o", "json"])?)?;
+        let old_serial = records[0]["serial"].as_str().context("the kubeconfig has no record")?;
         old.apply(WEB)?;
         // These two namespaces have a stored `kube-root-ca.crt`. The others serve the default one.
         old.run_ok(&["create", "namespace", "team"])?;
@@ -110,6 +113,8 @@ mod long {
             Ok(status["dependentCount"] == 0)
         })?;
         ensure!(read_in_pod(&new, "ca.crt")?.matches("BEGIN").count() == 2, "the new Pod lacks a CA");
+        expect_refusal(&env, "retire", client_ca, old_serial)?;
+        env.run(&["cluster", "revoke-kubeconfig", CLUSTER, old_serial])?;
         for key in KEYS {
             pki(&env, "retire", key)?;
         }
