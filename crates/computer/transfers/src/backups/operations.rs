@@ -23,7 +23,8 @@ impl Backups {
         status: &mut Status,
         work: impl Future<Output = backup::Result<T>>,
     ) -> backup::Result<T> {
-        let (repository, metrics) = (&self.target.repository, &self.metrics.backups);
+        let repository = &self.target.repository;
+        let metrics = &self.metrics.backups;
         let uploaded_before = repository.uploaded_bytes();
         let result = self.write(work).await;
         metrics.uploaded_bytes.inc_by(repository.uploaded_bytes() - uploaded_before);
@@ -63,7 +64,8 @@ impl Backups {
         let Target { repository, config, is_drill, .. } = &self.target;
         ensure!(!is_drill, "this server is a drill copy, which never writes to a repository");
         let mut status = self.status().await?;
-        let (server, uploaded_before) = (status.server.clone(), repository.uploaded_bytes());
+        let server = status.server.clone();
+        let uploaded_before = repository.uploaded_bytes();
         let boot_time = BootTime::read();
         self.target.key_copies.doubt();
         let mut earlier_backups = Vec::new();
@@ -107,7 +109,8 @@ impl Backups {
         let result = self.observe(Operation::Verify, &mut status, self.target.repository.verify()).await;
         if let Ok(verification) = &result {
             for backup in &verification.damaged {
-                let (reason, files) = (backup.reason.as_deref(), backup.files.len());
+                let reason = backup.reason.as_deref();
+                let files = backup.files.len();
                 tracing::error!(id = backup.id, reason, files, "a backup is damaged; run `admin backup verify`");
             }
             status.record_verification(verification.damaged.iter().map(|backup| backup.id.clone()), Timestamp::now());
