@@ -7,12 +7,16 @@ use crate::moments::wait_for_continuous_backup;
 use anyhow::{Context, Result, ensure};
 use e2e::Cli;
 use e2e::gateway::block_on;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
 use store::{KeyRange, RangeOptions, Store as _};
 
 const CONFIG_MAP_PREFIX: &str = "r/core/configmaps/";
+
+/// Keeps one account from replacing the server's recovery secret while another restores with it.
+static RECOVERY_SECRET: Mutex<()> = Mutex::new(());
 
 /// A fault or a pruning can fail `doctor` or the restore, but no restore may succeed without a key of `applications`.
 pub(crate) fn check_and_restore(
@@ -21,6 +25,7 @@ pub(crate) fn check_and_restore(
     applications: &[Application<'_>],
 ) -> Result<()> {
     wait_for_continuous_backup(deployment, journal)?;
+    let _secret_guard = RECOVERY_SECRET.lock();
     journal.retry("see `doctor` approve of the backups, and restore the server", || {
         let leader = &deployment.replicas[deployment.leader()];
         // Only a successful backup resolves the failure of an earlier one, and none is scheduled.
