@@ -80,7 +80,8 @@ struct Shop {
 impl Shop {
     fn new() -> Result<Self> {
         let podman = Podman::with_base_images()?;
-        let fixture = Fixture::with_mode(Mode::Vms, &[LISTEN_FLAG, "--wake-timeout=7m"])?;
+        // After the hold, the scaler would move Pods to release a node, and the test counts new Pods.
+        let fixture = Fixture::with_mode(Mode::Vms, &[LISTEN_FLAG, "--wake-timeout=7m", "--hold=1h"])?;
         Cli::run_command(Command::new("cp").args(["-R", PROJECT_DIRECTORY]).arg(fixture.cli.home()))?.ok()?;
         fs::write(fixture.cli.home().join("shop/.env"), format!("DB_PASSWORD={PASSWORD}\n"))?;
         Ok(Self { fixture, podman })
