@@ -23,9 +23,9 @@ impl Admission {
         self.0.site.url(SIGN_IN_PATH).into()
     }
 
-    /// Returns the visitor, if the session or pipeline token at `path` has access to a private cluster.
-    pub async fn check_visitor(&self, cluster: &Cluster, path: &str) -> Result<Option<Visitor>> {
-        let Some(session) = self.0.sessions.get(path).await? else { return Ok(None) };
+    /// Returns the visitor, if the session or pipeline token with this reference has access to a private cluster.
+    pub async fn check_visitor(&self, cluster: &Cluster, reference: &str) -> Result<Option<Visitor>> {
+        let Some(session) = self.0.sessions.find_referenced(reference).await? else { return Ok(None) };
         match self.0.admit_visitor(&session, cluster).await {
             Ok(visitor) => Ok(Some(visitor)),
             Err(error) if is_refusal(&error) => Ok(None),

@@ -17,6 +17,7 @@ use crate::{Account, Error, Limits, Result};
 use async_trait::async_trait;
 use atproto::{Curve, Did, Secret, SigningKey, oauth};
 use data_encoding::HEXLOWER;
+use gateway_protocol::proof;
 use gateway_protocol::tokens::{ACCOUNT_KEY_BYTES, account_key_after, without_selection};
 use jiff::Timestamp;
 use runtime::BoxError;
@@ -86,9 +87,15 @@ impl Session {
     }
 
     /// The hash of the token. It is recorded with each kubeconfig that the session requests, so that a sign-out can
-    /// revoke those.
+    /// revoke those. No client may see all of it, because it is the secret of the token's [`proof`].
     pub(crate) fn id(&self) -> &str {
         self.path.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// Names the session in a visitor's ticket. It is the path with only the public start of the token's hash.
+    pub(crate) fn reference(&self) -> &str {
+        let secret_digits = self.id().len().saturating_sub(proof::ID_DIGITS);
+        &self.path[..self.path.len() - secret_digits]
     }
 
     /// Whether a person has signed in, as opposed to a token for a machine.
@@ -192,6 +199,17 @@ impl Sessions {
             return Ok(paths.first().and_then(|path| path.strip_prefix(&directory)).map(str::to_owned));
         }
         Ok(None)
+    }
+
+    /// Returns the session with this [`Session::reference`], or with this whole path. Neither is a secret, so it must
+    /// come from a verified ticket.
+    pub(crate) async fn find_referenced(&self, reference: &str) -> Result<Option<Session>> {
+        if reference == SOCKET_PATH {
+            return Ok(Some(Session::of_socket()));
+        }
+        let paths = self.vault.list(reference).await?;
+        let Some(path) = paths.first() else { return Ok(None) };
+        self.get(path).await
     }
 
     async fn find_below(&self, path_prefix: &str, token_prefix: &str, token: &str) -> Result<Option<Session>> {
@@ -347,6 +365,25 @@ mod tests {
         let (token, _) = sessions.create(&account, SessionKind::Cli, &Limits::default()).await.unwrap();
         assert_eq!(account_key_in(token.expose()), Some(&*api::account::workspace_name(account.did.as_str())));
         assert_eq!(account_key_in(&format!("{TOKEN_PREFIX}{}", "../".repeat(20))), None);
+    }
+
+    #[tokio::test]
+    async fn a_reference_finds_its_session_and_lacks_the_secret_of_the_proof() {
+        let (sessions, account) = fixture();
+        for _ in 0..2 {
+            sessions.create(&account, SessionKind::Cli, &Limits::default()).await.unwrap();
+        }
+        for session in sessions.list(&account.did).await.unwrap() {
+            assert!(session.reference().ends_with(&format!("/{}", &session.id()[..proof::ID_DIGITS])));
+            // The tickets of earlier releases have the whole path.
+            for reference in [session.reference(), session.path.as_str()] {
+                assert_eq!(sessions.find_referenced(reference).await.unwrap().unwrap().path, session.path);
+            }
+            sessions.delete(&session).await.unwrap();
+            assert!(sessions.find_referenced(session.reference()).await.unwrap().is_none());
+        }
+        let found = sessions.find_referenced(Session::of_socket().reference()).await.unwrap();
+        assert!(found.unwrap().is_of_socket());
     }
 
     #[tokio::test]

@@ -63,7 +63,7 @@ pub enum Audience<'a> {
 pub enum Subject {
     /// The share link or header secret with this ID.
     Credential(String),
-    /// The gateway's session or pipeline token with this path in the vault.
+    /// The gateway's session or pipeline token whose path in the vault starts with this.
     Session(String),
     /// The server's own check of a URL.
     Server,

@@ -97,7 +97,7 @@ pub(crate) async fn create_visit_token(Call { caller, input }: Call) -> Result<V
         token.check_visit(permissions, &cluster)?;
     }
     let no_session = || ErrorKind::Forbidden.with("a service token cannot get a visit token; log in, or use a token");
-    let subject = Subject::Session(caller.session.as_ref().ok_or_else(no_session)?.path.clone());
+    let subject = Subject::Session(caller.session.as_ref().ok_or_else(no_session)?.reference().to_owned());
     let key = caller.gateway.control_plane.visitor_key().await?;
     let expires_at = Timestamp::now() + VISIT_TOKEN_LIFETIME;
     let token = key.sign(&cluster, Audience::Header, &subject.to_string(), expires_at);

@@ -90,11 +90,11 @@ impl<'a> Attempt<'a> {
     }
 
     fn code_for(&self, session: &Session) -> String {
-        let claim = Subject::Session(session.path.clone()).to_string();
+        let claim = Subject::Session(session.reference().to_owned()).to_string();
         self.key.sign(&self.cluster, self.code_audience(), &claim, Timestamp::now() + CODE_LIFETIME)
     }
 
-    /// Returns the path of the session that the parameter `code` stands for.
+    /// Returns the reference of the session that the parameter `code` stands for.
     fn session_of_code(&self) -> Option<String> {
         #[derive(Deserialize)]
         struct Query {
@@ -102,7 +102,7 @@ impl<'a> Attempt<'a> {
         }
         let Query { code } = Input::query(self.parts).parse().ok()?;
         match Subject::parse(self.key.verify(&self.cluster, self.code_audience(), &code, Timestamp::now())?)? {
-            Subject::Session(path) => Some(path),
+            Subject::Session(reference) => Some(reference),
             Subject::Credential(_) | Subject::Server => None,
         }
     }
@@ -112,7 +112,7 @@ impl<'a> Attempt<'a> {
         let gateway = self.gateway;
         let Some(token) = session_key::join(&gateway.site, &self.parts.headers) else { return Ok(None) };
         let session = match self.session_of_code() {
-            Some(path) if !gateway.site.is_https() => gateway.sessions.get(&path).await?,
+            Some(reference) if !gateway.site.is_https() => gateway.sessions.find_referenced(&reference).await?,
             _ => gateway.sessions.find(&token).await?,
         };
         let Some(session) = session.filter(|session| session.kind == SessionKind::Browser) else { return Ok(None) };

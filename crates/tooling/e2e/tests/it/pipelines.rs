@@ -96,6 +96,8 @@ impl Runner {
         preview.expect("/", 401, "This site is private")?;
         let cluster = format!("pr-{number}");
         let visit_token = self.run(token, &format!("cluster access token {cluster}"))?.ok()?;
+        let hash = api::access::tickets::digest(token);
+        ensure!(!visit_token.contains(&hash), "the visit token has the secret of the token's proof");
         preview.expect_with_secret(visit_token.trim(), "staging\n")?;
         let update = format!("deploy shop:{cluster} --from registry --cluster {cluster} --fork-of staging");
         self.run(token, &format!("{update} --env ROW=updated"))?.ok()?;
