@@ -119,7 +119,8 @@ impl BoundGateway {
             tracing::warn!("all clients share the proxy's rate limit; pass its address as --gateway-trusted-proxy");
         }
         let api_url = resolve_api_url(gateway, api_address)?;
-        let ssh = config.ssh.as_ref().map(|ssh| BoundSshGateway::bind(ssh, &config.state_dir)).transpose()?;
+        let ssh =
+            config.ssh.as_ref().map(|ssh| BoundSshGateway::bind(ssh, &ports.stable, &config.state_dir)).transpose()?;
         Ok(Self { listener, reservation, socket, terminates_tls, ssh, options, api_url })
     }
 

@@ -5,6 +5,7 @@
 
 use crate::components::Core;
 use crate::config::ssh::SshConfig;
+use crate::listen::stable_port::{PortRequest, StablePorts};
 use crate::settings;
 use anyhow::{Context, Result};
 use applications::{Link, names};
@@ -19,7 +20,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use server_base::files::tolerate_full_disk;
 use ssh_gateway::{HostKey, MarketVms, keys};
-use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,6 +30,8 @@ use vault::Vault;
 const ENDPOINT_FILE: &str = "ssh-gateway.json";
 /// The file in the state directory that lists the host key for `ssh -o UserKnownHostsFile`.
 const KNOWN_HOSTS_FILE: &str = "ssh-known-hosts";
+/// The file in the state directory that remembers the port that was chosen for port 0.
+const PORT_FILE: &str = "ssh-port";
 const DEFAULT_PORT: u16 = 22;
 /// Any SSH client can add entries to the cache of identities, so the SSH gateway has a small one of its own.
 const MAX_CACHED_IDENTITIES: NonZeroUsize = NonZeroUsize::new(256).expect("256 is not zero");
@@ -76,15 +78,19 @@ pub(super) struct BoundSshGateway {
 }
 
 impl BoundSshGateway {
-    pub(super) fn bind(config: &SshConfig, state_dir: &Path) -> Result<Self> {
-        let address = config.listen;
+    pub(super) fn bind(config: &SshConfig, ports: &StablePorts, state_dir: &Path) -> Result<Self> {
         // Clients remember the host key by address and port.
-        let last_port = Endpoint::read(state_dir).filter(|_| address.port() == 0 && config.public_port.is_none());
-        let listener = match last_port.map(|last| socket_handover::bind(SocketAddr::new(address.ip(), last.port))) {
-            Some(Ok(listener)) => listener,
-            _ => socket_handover::bind(address)
-                .with_context(|| format!("cannot listen on {address}; free the port, or change --ssh-listen"))?,
+        let last_port = match config.public_port {
+            Some(_) => None,
+            None => Endpoint::read(state_dir).map(|last| last.port),
         };
+        let (listener, _) = ports.bind(&PortRequest {
+            flag: "--ssh-listen",
+            address: config.listen,
+            file: state_dir.join(PORT_FILE),
+            second_choice: last_port,
+            reserves_ipv6: false,
+        })?;
         Ok(Self { listener, config: config.clone(), state_dir: state_dir.to_owned() })
     }
 
@@ -210,5 +216,31 @@ impl gateway::SshGateway for KeyRoutes {
 
     async fn remove_key(&self, repository: &Repository, rkey: &str) -> market::Result<bool> {
         keys::remove(&self.resolver, repository, rkey).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use applications::SshSessions;
+    use std::net::Ipv4Addr;
+
+    #[tokio::test]
+    async fn a_taken_port_is_reported_and_stays_remembered() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = SshConfig {
+            listen: (Ipv4Addr::LOCALHOST, 0).into(),
+            public_host: None,
+            public_port: None,
+            sessions: SshSessions::default(),
+        };
+        let ports = StablePorts::default();
+        let first = BoundSshGateway::bind(&config, &ports, directory.path()).unwrap();
+        let port = first.listener.local_addr().unwrap().port();
+
+        BoundSshGateway::bind(&config, &ports, directory.path()).unwrap();
+        let [finding] = ports.findings().try_into().unwrap();
+        assert!(finding.message.starts_with(&format!("port {port} of --ssh-listen")), "{finding:?}");
+        assert_eq!(std::fs::read_to_string(directory.path().join(PORT_FILE)).unwrap(), format!("{port}\n"));
     }
 }

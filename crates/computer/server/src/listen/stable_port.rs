@@ -1,4 +1,4 @@
-//! Binds the port of the gateway or of the Ingress proxy, which appears in URLs.
+//! Binds the port of the gateway, the Ingress proxy or the SSH gateway, which clients remember.
 //!
 //! A port that the kernel has chosen is remembered in the state directory. If another program has it at a later start,
 //! the service uses another port for that run, and `doctor` fails. A refusal could stop a running server, because the
@@ -94,8 +94,8 @@ impl StablePorts {
             && bound.port() != remembered
         {
             let message = format!(
-                "port {remembered} of {flag} was not available ({error}), so this run uses port {}. URLs with port \
-                 {remembered} do not reach this server",
+                "port {remembered} of {flag} was not available ({error}), so this run uses port {}. Clients that \
+                 use port {remembered} do not reach this server",
                 bound.port()
             );
             let fix = format!("free port {remembered} and restart the server, or pass {flag} {bound} from now on");
