@@ -12,6 +12,7 @@ use crate::accounts::UsageReader;
 use crate::components::Core;
 use crate::config::gateway::{GatewayConfig, host_of, resolve_api_url, resolve_public_url};
 use crate::config::{CloudConfig, Config};
+use crate::ingress::Ingress;
 use crate::listen::stable_port::{Ipv6Reservation, PortRequest};
 use crate::listen::{Service, SharedPorts};
 use crate::renting::Market;
@@ -136,9 +137,10 @@ impl BoundGateway {
         self.options.offers_cloud_to_all = config.allows_all_accounts;
     }
 
-    /// Lets the gateway request the URLs of apps.
-    pub(super) fn set_ingress_listener(&mut self, listener: Option<gateway::IngressListener>) {
-        self.options.ingress_listener = listener;
+    /// Lets the gateway show and request the URLs of apps.
+    pub(super) fn set_ingress(&mut self, ingress: &Ingress) {
+        self.options.ingress_url = Some(ingress.url.clone());
+        self.options.ingress_listener = ingress.listener;
     }
 
     /// The name or IP address that the API server's certificate must include.

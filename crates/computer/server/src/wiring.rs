@@ -226,7 +226,7 @@ impl Core {
         self.transfers.set_registry_hosts(registry_hosts.clone());
         let image_keeper = self.start_node_services(informers, provider.clone(), registry_hosts, tasks);
         let ingress = crate::ingress::start(self, informers, tasks)?;
-        gateway.set_ingress_listener(ingress.listener);
+        gateway.set_ingress(&ingress);
         let traffic = ingress.traffic.clone();
         let visitors = ingress.visitors.clone();
         self.start_cluster_controllers(informers, provider, image_keeper, ingress, tasks);

@@ -108,6 +108,17 @@ pub(crate) fn new_cluster(name: &str, spec: ClusterSpec, access: Option<AccessMo
     cluster
 }
 
+/// Replaces the URL in the status of an initialized cluster. After a start with another port or domain, the stored one is
+/// that of the last run until the lifecycle controller has reached the cluster.
+fn refresh_ingress_url(cluster: &mut Cluster, template: Option<&str>) {
+    if let Some(template) = template
+        && let Some(logical_cluster) = &cluster.status.logical_cluster
+        && let Some(url) = &mut cluster.status.ingress_url
+    {
+        *url = template.replace('*', logical_cluster);
+    }
+}
+
 impl Caller {
     #[expect(clippy::disallowed_methods, reason = "this is the charged form")]
     pub(crate) fn workspace(&self) -> Client {
@@ -122,9 +133,10 @@ impl Caller {
         if let Some(permissions) = self.permissions() {
             permissions.check_cluster(name)?;
         }
-        let cluster: Option<Cluster> = self.workspace().get("", name).await?;
-        if let Some(cluster) = &cluster {
+        let mut cluster: Option<Cluster> = self.workspace().get("", name).await?;
+        if let Some(cluster) = &mut cluster {
             self.check_readable(cluster)?;
+            refresh_ingress_url(cluster, self.gateway.options.ingress_url.as_deref());
         }
         if let Some(member) = &self.member {
             member.check_cluster(name, cluster.as_ref(), member.needed)?;
@@ -150,6 +162,9 @@ impl Caller {
         }
         if let Some(member) = &self.member {
             clusters.retain(|cluster| member.reaches(cluster.metadata.uid.as_deref()));
+        }
+        for cluster in &mut clusters {
+            refresh_ingress_url(cluster, self.gateway.options.ingress_url.as_deref());
         }
         Ok(clusters)
     }
@@ -237,6 +252,18 @@ mod tests {
     use super::*;
     use apimachinery::k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
     use axum::response::IntoResponse;
+
+    #[test]
+    fn an_initialized_cluster_has_the_url_of_this_run() {
+        let template = Some("http://*.localhost:8001");
+        let mut cluster = Cluster::default();
+        cluster.status.logical_cluster = Some("lc-1".to_owned());
+        refresh_ingress_url(&mut cluster, template);
+        assert_eq!(cluster.status.ingress_url, None);
+        cluster.status.ingress_url = Some("http://lc-1.localhost:8000".to_owned());
+        refresh_ingress_url(&mut cluster, template);
+        assert_eq!(cluster.status.ingress_url.as_deref(), Some("http://lc-1.localhost:8001"));
+    }
 
     #[test]
     fn each_phase_has_its_error() {

@@ -69,6 +69,8 @@ pub struct Options {
     pub offers_cloud_to_all: bool,
     /// Receives the requests for the URLs of apps. Without it, `getRollout` checks no URL.
     pub ingress_listener: Option<crate::IngressListener>,
+    /// The URL of a cluster's subdomain, in which `*` stands for its logical cluster.
+    pub ingress_url: Option<String>,
     /// Forks, exports and imports clusters. Without it, those methods fail.
     pub transfers: Option<Arc<dyn Transfers>>,
     /// Keeps the vaults of clusters. Without it, the methods for secrets fail.
@@ -110,6 +112,7 @@ impl Options {
             cloud_accounts: Vec::new(),
             offers_cloud_to_all: false,
             ingress_listener: None,
+            ingress_url: None,
             transfers: None,
             secrets: None,
             registries: None,

@@ -174,9 +174,12 @@ mod long {
         let state = env.directory().join("state");
         let read_port = |file: &str| anyhow::Ok(std::fs::read_to_string(state.join(file))?.trim().parse::<u16>()?);
         let ports = [read_port("gateway-port")?, read_port("ingress-port")?];
+        let last_url = deploy(&env, "web", &[], "")?;
         env.stop()?;
         let _taken = [TcpListener::bind(("127.0.0.1", ports[0]))?, TcpListener::bind(("127.0.0.1", ports[1]))?];
         env.start()?;
+        let apps = env.run(&["app", "list"])?;
+        ensure!(apps.contains("http://") && !apps.contains(&last_url), "{apps}");
         assert_ne!(sign_in_link(&env)?.port(), Some(ports[0]));
         assert_eq!([read_port("gateway-port")?, read_port("ingress-port")?], ports);
         let report = Cli::run_command(Command::new(env.program()).arg("doctor").arg("--state").arg(&state))?;
