@@ -313,6 +313,7 @@ fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) 
     }
     let spec = &mut deployment["spec"];
     let had_url = has_url(&spec["template"]);
+    let last_port = network::last_port(&spec["template"]);
     let has_url = network::wants_url(settings, &spec["template"])?;
     set_annotation(&mut spec["template"], network::NO_URL_ANNOTATION, if has_url { "" } else { "true" });
     edit_start(&mut spec["template"], settings);
@@ -339,12 +340,13 @@ fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) 
     let index = index.ok_or_else(|| {
         Error::Conflict(format!("Deployment {:?} has no container named {CONTAINER:?}; rename it back", settings.name))
     })?;
-    edit_container(&mut pod["containers"][index], settings, had_url, has_url)?;
+    edit_container(&mut pod["containers"][index], settings, had_url, has_url, last_port)?;
     let had_claims = has_claims(pod);
     match &settings.service {
         Some(service) => project::edit_template(&mut spec["template"], index, settings, service),
         None => edit_volumes(pod, index, settings),
     }
+    network::record_former_port(&mut spec["template"], last_port);
     if runs_once(&spec["template"]) {
         spec["replicas"] = 0.into();
     }

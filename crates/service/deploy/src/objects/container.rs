@@ -9,6 +9,7 @@ pub(super) fn edit_container(
     settings: &Settings,
     had_url: bool,
     has_url: bool,
+    last_port: Option<u64>,
 ) -> Result<(), Error> {
     if settings.image.is_empty() && container["image"].is_null() {
         return Err(Error::Invalid(format!("the app {} does not exist yet, so it needs an image", settings.name)));
@@ -36,7 +37,7 @@ pub(super) fn edit_container(
     if let Some(cpu_millis) = settings.cpu_millis {
         container["resources"]["requests"]["cpu"] = format!("{cpu_millis}m").into();
     }
-    network::edit_container(container, settings, had_url, has_url)?;
+    network::edit_container(container, settings, had_url, has_url, last_port)?;
     edit_list(container, "env", |variables| {
         variables.retain(|variable| !settings.is_unset(text(&variable["name"])));
         for (name, value) in &settings.env {

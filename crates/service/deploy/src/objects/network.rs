@@ -2,7 +2,7 @@
 //!
 //! Only a release with a URL has a port named `http`, so an Ingress never reaches the Pods of another one.
 
-use super::{PORT_NAME, annotation, edit_list, find_container, remove, upsert};
+use super::{PORT_NAME, annotation, edit_list, find_container, remove, set_annotation, upsert};
 use crate::image_defaults::is_database_port;
 use crate::{Error, HealthCheck, Settings, elements, text};
 use node_api::apps::ALL_PORTS_ANNOTATION;
@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 /// Marks the Pod template of an app without a URL.
 pub(super) const NO_URL_ANNOTATION: &str = "socialweb.computer/no-url";
+/// On a Pod template without a port, the last port that the app has had. A later URL uses it again.
+const FORMER_PORT_ANNOTATION: &str = "socialweb.computer/former-port";
 const INTERNAL_PORT_NAME: &str = "main";
 const PORT_VARIABLE: &str = "PORT";
 const APP_INGRESS_PORT: u64 = 80;
@@ -55,15 +57,29 @@ fn named_port(container: &Value, name: &str) -> Option<u64> {
     elements(&container["ports"]).iter().find(|port| port["name"] == name)?["containerPort"].as_u64()
 }
 
+/// The port of a Pod template, or else the one that the app had before it lost its URL.
+pub(super) fn last_port(template: &Value) -> Option<u64> {
+    let port = main_port(find_container(&template["spec"]["containers"]));
+    port.or_else(|| annotation(template, FORMER_PORT_ANNOTATION).parse().ok())
+}
+
+/// Records the [`last_port`] of the release before `template`, if `template` has no port.
+pub(super) fn record_former_port(template: &mut Value, last_port: Option<u64>) {
+    let has_port = main_port(find_container(&template["spec"]["containers"])).is_some();
+    let former_port = if has_port { None } else { last_port };
+    set_annotation(template, FORMER_PORT_ANNOTATION, &former_port.map(|port| port.to_string()).unwrap_or_default());
+}
+
 /// Sets the port and the readiness probe. `had_url` is true for a new app.
 pub(super) fn edit_container(
     container: &mut Value,
     settings: &Settings,
     had_url: bool,
     has_url: bool,
+    last_port: Option<u64>,
 ) -> Result<(), Error> {
     let old_port = main_port(container);
-    let port = select_port(container, settings, had_url, has_url)?;
+    let port = select_port(container, settings, had_url, has_url, last_port)?;
     let name = if has_url { PORT_NAME } else { INTERNAL_PORT_NAME };
     if port != old_port || had_url != has_url {
         edit_list(container, "ports", |ports| {
@@ -77,7 +93,7 @@ pub(super) fn edit_container(
     {
         edit_list(container, "env", |variables| {
             let variable = |port: u64| json!({"name": PORT_VARIABLE, "value": port.to_string()});
-            if old_port.is_none_or(|old_port| variables.contains(&variable(old_port))) {
+            if last_port.is_none_or(|last_port| variables.contains(&variable(last_port))) {
                 upsert(variables, "name", variable(port));
             }
         });
@@ -111,16 +127,22 @@ pub(super) fn edit_container(
     Ok(())
 }
 
-fn select_port(container: &Value, settings: &Settings, had_url: bool, has_url: bool) -> Result<Option<u64>, Error> {
+fn select_port(
+    container: &Value,
+    settings: &Settings,
+    had_url: bool,
+    has_url: bool,
+    last_port: Option<u64>,
+) -> Result<Option<u64>, Error> {
     if settings.port.is_some() || settings.service.is_some() {
         return Ok(settings.port.map(u64::from));
     }
     let old_port = main_port(container);
     let mut image = settings.image_defaults.clone().unwrap_or_default();
-    if has_url && old_port.is_none() {
-        return Ok(Some(image.only_port()?.into()));
+    if has_url {
+        return if last_port.is_some() { Ok(last_port) } else { Ok(Some(image.only_port()?.into())) };
     }
-    if has_url || !had_url || container["readinessProbe"]["httpGet"].is_object() {
+    if !had_url || container["readinessProbe"]["httpGet"].is_object() {
         return Ok(old_port);
     }
     if let Some(port) = old_port.and_then(|port| u16::try_from(port).ok()) {

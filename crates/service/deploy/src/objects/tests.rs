@@ -114,6 +114,16 @@ fn the_port_variable_follows_the_port_unless_it_was_changed() {
 }
 
 #[test]
+fn a_url_that_returns_has_its_former_port() {
+    let first = run(json!({"env": {"PORT": "7"}}), &first_run()).unwrap();
+    let worker = run(json!({"hasUrl": false}), &first).unwrap();
+    assert_eq!(main_port(&pod(&worker)["containers"][0]), None);
+    let repeated = run(json!({}), &worker).unwrap();
+    let restored = run(json!({"hasUrl": true}), &repeated).unwrap();
+    assert_eq!(of_kind(&restored, Kind::Deployment), of_kind(&first, Kind::Deployment));
+}
+
+#[test]
 fn an_object_of_another_origin_is_not_changed() {
     let foreign = |kind, name: &str| Objects::from([((kind, name.to_owned()), json!({"metadata": {"name": name}}))]);
     assert!(matches!(run(json!({"port": 80}), &foreign(Kind::Service, "shop")), Err(Error::Conflict(_))));
