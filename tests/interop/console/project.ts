@@ -38,6 +38,8 @@ async function openServices(page: Page) {
   await row(page, /^migrate/, "Completed", "One-time service").waitFor();
   await row(page, /^db/, "1/1 ready", "No URL").waitFor();
   await checkPage(page, "list");
+  await link(page, "prod").click();
+  await heading(page, "prod").waitFor();
   await link(page, "App web in prod").click();
   await waitForText(card(page, "Rollout"), "the URL has answered");
   await waitForText(card(page, "Project shop"), "next run replaces edits");

@@ -1,8 +1,8 @@
-// The account's apps on the home page.
+// The apps of an account on the home page, and those of a cluster on its Overview.
 
 import type { Account } from "../api/account";
 import { type App, type AppDetails, apps } from "../api/deploy";
-import { type View, h } from "../core/dom";
+import { type Child, type View, h } from "../core/dom";
 import { plural, sentence } from "../core/format";
 import { Poller } from "../core/poller";
 import { appLink } from "../core/router";
@@ -55,9 +55,14 @@ function projectColumn(rows: App[]): Record<string, (app: App) => string> {
   return { Project: ({ project }) => project ?? "–" };
 }
 
-/** Renders nothing for an account without apps. */
-export function createAppList(lifetime: AbortSignal, account: Account): View {
-  const list = new Poller(lifetime, apps.list, POLL_INTERVAL_MS);
+function clusterColumn(account: Account): Record<string, (app: App) => Child> {
+  return { Cluster: ({ cluster }) => [cluster, <PreviewNote account={account} cluster={cluster} />] };
+}
+
+/** Lists the apps of one cluster, or else of the account. Renders nothing if there are none. */
+export function createAppList(lifetime: AbortSignal, account: Account, onlyCluster?: string): View {
+  const load = (signal: AbortSignal) => (onlyCluster ? apps.listIn(onlyCluster, signal) : apps.list(signal));
+  const list = new Poller(lifetime, load, POLL_INTERVAL_MS);
   return () =>
     Boolean(list.value?.apps.length) && (
       <Card title="Apps">
@@ -73,7 +78,7 @@ export function createAppList(lifetime: AbortSignal, account: Account): View {
               app.failure && <p class="explanation bad">{sentence(app.failure)}</p>,
             ],
             ...projectColumn(list.value?.apps ?? []),
-            Cluster: ({ cluster }) => [cluster, <PreviewNote account={account} cluster={cluster} />],
+            ...(onlyCluster ? {} : clusterColumn(account)),
             Status: (app) => <AppBadges app={app} />,
             URL: (app) => <AppAddress app={app} />,
           }}

@@ -1,9 +1,10 @@
-// The Overview tab: totals, public addresses, Pods that are not running, the node chart and the current nodes.
+// The Overview tab: apps, totals, public addresses, Pods that are not running, the node chart and the current nodes.
 
 import { clusterState } from "../api/account";
 import { type Cluster, gateway } from "../api/gateway";
 import type { Problem } from "../api/health";
 import { handleOf } from "../api/names";
+import { createAppList } from "../apps/list";
 import { Fragment, type View, h } from "../core/dom";
 import { formatNumber, formatQuantity, plural } from "../core/format";
 import { Poller } from "../core/poller";
@@ -39,6 +40,7 @@ function create({ lifetime, account, name, cluster, problems }: TabContext): Vie
       <Volumes cluster={cluster()} />,
     ];
   }
+  const appList = createAppList(lifetime, account, name);
   const nodes = watch(lifetime, name, "Node");
   const pods = watch(lifetime, name, "Pod");
   const events = watch(lifetime, name, "Event");
@@ -68,6 +70,7 @@ function create({ lifetime, account, name, cluster, problems }: TabContext): Vie
           ]}
         />
       )}
+      {appList()}
       <div class="card stats">
         <Stat label="Nodes" value={nodes.value?.length} />
         <Stat label="Running Pods" value={countPods("Running")} />
