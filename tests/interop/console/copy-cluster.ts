@@ -30,6 +30,30 @@ async function expectCopy(page: Page, name: string) {
   await row(page, "web", "80/TCP").waitFor();
 }
 
+/** Exports the open cluster, and returns the path of the archive. */
+async function exportCluster(page: Page): Promise<string> {
+  await openTab(page, "Settings");
+  await button(page, "Export").click();
+  const [download] = await Promise.all([page.waitForEvent("download"), submitDialog(page, "Download archive")]);
+  const archive = join(input.directory, download.suggestedFilename());
+  await download.saveAs(archive);
+  return archive;
+}
+
+async function importWithMissingImage(page: Page) {
+  await page.setViewportSize({ width: 1280, height: 800 });
+  const kubectl = await downloadKubeconfig(page);
+  await kubectl("create", "deployment", "shop", "--image=registry.socialweb.internal/shop:1", "--replicas=0");
+  const archive = await exportCluster(page);
+  await link(page, "Clusters").click();
+  await button(page, "Import").click();
+  await field(page, "Name").fill("moved");
+  await field(page, "Archive").setInputFiles(archive);
+  await submitDialog(page, "Import cluster");
+  await heading(page, "moved").waitFor();
+  await waitForText(page.locator(".toast"), /An archive has no images, and this account's registry lacks \S*shop:1/);
+}
+
 async function refuseToReplaceCluster(page: Page) {
   execFileSync(input.backupCommand[0], input.backupCommand.slice(1));
   await openTab(page, "Backups");
@@ -114,12 +138,7 @@ await runAsUser(
     await openTab(page, "Overview");
     await row(page, /http:\/\/shop\.example\.test\.branch-.*\.localhost:\d+/, "Ingress default/shop").waitFor();
 
-    await openTab(page, "Settings");
-    await button(page, "Export").click();
-    const [download] = await Promise.all([page.waitForEvent("download"), submitDialog(page, "Download archive")]);
-    const archive = join(input.directory, download.suggestedFilename());
-    await download.saveAs(archive);
-
+    const archive = await exportCluster(page);
     await link(page, "Clusters").click();
     await button(page, "Import").click();
     await field(page, "Name").fill("imported");
@@ -135,6 +154,7 @@ await runAsUser(
     await restoreInPlace(page);
     await restoreToTime(page, forkedAt);
     await restoreDeletedClusterWithKeyboardOnPhone(page);
+    await importWithMissingImage(page);
   },
   [/status of 400.*importCluster/, /status of 409.*restoreCluster/],
 );

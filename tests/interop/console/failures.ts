@@ -7,7 +7,7 @@ import type { AddressInfo } from "node:net";
 import type { Page, Route } from "playwright-core";
 import { input } from "./harness.ts";
 import { runAsUser } from "./signed-in.ts";
-import { IMAGE, button, checkPage, field, link, openTab, row, submitDialog, waitForText } from "./steps.ts";
+import { IMAGE, button, checkPage, createCluster, field, link, openTab, row, submitDialog, waitForText } from "./steps.ts";
 
 /** The ID of a backup of the public cluster shop, from a time at which it was private. */
 const { backup } = input as typeof input & { backup: string };
@@ -107,6 +107,31 @@ async function restoreInPlace(page: Page) {
   assert.doesNotMatch(await row(page, "shop", "Complete").innerText(), new RegExp(undoBackup));
 }
 
+/** The server refuses such a deletion only while its disk is nearly full, so the test supplies the refusal. */
+async function purgeCluster(page: Page) {
+  await link(page, "Clusters").click();
+  await createCluster(page, "scratch");
+  await link(page, "Clusters").click();
+  await button(page, "Delete scratch").click();
+  await field(page, "Type “scratch” to confirm").fill("scratch");
+  const purge = field(page, "Purge it if it cannot be kept");
+  assert.equal(await purge.count(), 0);
+  const forced: boolean[] = [];
+  await page.route(/[.]deleteCluster/, (route) => {
+    const { force } = route.request().postDataJSON() as { force: boolean };
+    forced.push(force);
+    const json = { error: "Conflict", reason: "CannotKeep", message: "it cannot be kept for a restore" };
+    return force ? route.continue() : route.fulfill({ status: 409, json });
+  });
+  await button(page, "Delete cluster").click();
+  await waitForText(alert(page), "cannot be kept for a restore");
+  assert.equal(await purge.isChecked(), false);
+  await purge.check();
+  await submitDialog(page, "Delete cluster");
+  assert.deepEqual(forced, [false, true]);
+  await link(page, "scratch").waitFor({ state: "detached" });
+}
+
 await runAsUser(
   async (page) => {
     await link(page, "shop").click();
@@ -114,6 +139,7 @@ await runAsUser(
     await refuseInput(page);
     await explainLargePod(page);
     await restoreInPlace(page);
+    await purgeCluster(page);
   },
   [EXPORT_METHOD, /status of 400.*(updateCluster|forkCluster)/, /status of 409/],
 );
