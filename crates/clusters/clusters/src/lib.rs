@@ -45,6 +45,7 @@ pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;
 pub use options::Options;
 pub use outbound::OutboundService;
+pub use scaler::PodSizeCheck;
 pub use service::Clusters;
 pub use sleep::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes, SleepHook, Traffic, TrafficGuard, WorkLog};
 pub use sleep::{Keepers, ValueKeeper};

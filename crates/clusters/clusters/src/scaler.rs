@@ -18,6 +18,7 @@ mod exhaustion;
 mod explain;
 mod kept_images;
 mod plan;
+mod pod_size;
 mod replacement;
 mod report;
 mod scale_out;
@@ -30,15 +31,18 @@ use crate::defaults::Defaults;
 use crate::observe::{Caches, View, observe};
 use crate::options::Options;
 use crate::settings::Settings;
-use api::{Cluster, ClusterPhase};
+use api::{Cluster, ClusterPhase, NodeClaim};
 use async_trait::async_trait;
 use compute_api::NodeProvider;
 use compute_api::image_keeper::ImageKeeper;
+use compute_api::pricing::Offering;
 use controller_runtime::{Action, BoxError, Client, EventRecorder, Informer, Informers, ObjectKey, Reconciler};
 use decide::{Decision, State, decide};
 use execute::Executor;
 use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
+pub use pod_size::PodSizeCheck;
 use report::{Report, ReportedObstacles};
 use runtime::Shrink;
 pub(crate) use simulation::is_label_of_new_nodes;
@@ -69,6 +73,8 @@ fn pause_after(pod_count: usize, decision_time: Duration) -> Option<Duration> {
 pub(crate) struct Scaler {
     client: Client,
     clusters: Informer<Cluster>,
+    claims: Informer<NodeClaim>,
+    nodes: Informer<Node>,
     caches: Arc<Caches>,
     accounts: Accounts,
     options: Arc<Options>,
@@ -97,6 +103,8 @@ impl Scaler {
         Self {
             client,
             clusters: informers.of(),
+            claims: informers.of(),
+            nodes: informers.of(),
             caches: Arc::new(Caches::new(informers)),
             accounts,
             options,
@@ -112,6 +120,26 @@ impl Scaler {
 
     pub(crate) fn with_image_keeper(self, image_keeper: Option<Arc<dyn ImageKeeper>>) -> Self {
         Self { image_keeper, ..self }
+    }
+
+    fn settings(
+        &self,
+        key: &ObjectKey,
+        cluster: &Cluster,
+        options: &Options,
+        offerings: Option<&[Offering]>,
+    ) -> Settings {
+        let mut settings = Settings::new(options, &cluster.spec);
+        settings.architectures = self.provider.architectures();
+        settings.uses_cloud = cluster.uses_cloud();
+        settings.is_server_recovering = runtime::load::was_overloaded_within(RECOVERY_TIME);
+        if let Some(budget) = self.accounts.node_budget(key) {
+            settings.limit_to_account(options, budget);
+        }
+        if let Some(offerings) = offerings {
+            settings.use_offerings(offerings, options, &cluster.spec);
+        }
+        settings
     }
 
     /// Decides from the informers' caches. Returns `None` if the decision has steps or changes a backoff, which needs a
@@ -211,19 +239,7 @@ impl Reconciler for Scaler {
         let options = self.defaults.borrow().apply_to(&self.options);
         // This can wait for the cloud, so it precedes the snapshot.
         let offerings = if cluster.uses_cloud() { self.provider.cloud_offerings().await } else { None };
-        let read_settings = || {
-            let mut settings = Settings::new(&options, &cluster.spec);
-            settings.architectures = self.provider.architectures();
-            settings.uses_cloud = cluster.uses_cloud();
-            settings.is_server_recovering = runtime::load::was_overloaded_within(RECOVERY_TIME);
-            if let Some(budget) = self.accounts.node_budget(key) {
-                settings.limit_to_account(&options, budget);
-            }
-            if let Some(offerings) = &offerings {
-                settings.use_offerings(offerings, &options, &cluster.spec);
-            }
-            settings
-        };
+        let read_settings = || self.settings(key, &cluster, &options, offerings.as_deref());
         let (mut state, reported) = self.states.get(key);
         // New settings, such as another node provider, are tried without waiting for the backoff.
         let retry_request = api::market::retry_request(&cluster).cloned();

@@ -13,7 +13,7 @@ use crate::defaults::{Defaults, Requeuer};
 use crate::hibernation::{Hibernator, logical_cluster_of};
 use crate::lifecycle::{ClusterSaver, LifecycleReconciler};
 use crate::options::Options;
-use crate::scaler::Scaler;
+use crate::scaler::{PodSizeCheck, Scaler};
 use crate::sleep::{Keepers, NodeSuspender, SleepReconciler, WorkLog};
 use crate::workspaces::{Terminating, WorkspaceReconciler};
 use api::market::retry_request;
@@ -59,7 +59,7 @@ pub struct Clusters {
 
 impl Clusters {
     /// Starts the controllers in `tasks`; the caller starts the informers afterwards.
-    pub fn spawn(self, tasks: &mut TaskSet) {
+    pub fn spawn(self, tasks: &mut TaskSet) -> PodSizeCheck {
         let defaults = self.defaults;
         let options = Arc::new(self.options);
         let clusters = self.informers.of::<Cluster>();
@@ -173,6 +173,11 @@ impl Clusters {
             controller_options,
             tasks,
         );
+        let reconciler = Arc::new(
+            Scaler::new(self.client, &self.informers, accounts.clone(), options, defaults, self.provider, events)
+                .with_image_keeper(self.keepers.images),
+        );
+        let pod_size_check = PodSizeCheck(Arc::downgrade(&reconciler));
         // The scaler has no primary watch, so an empty cluster is never reconciled.
         scaler
             .in_divided_clusters()
@@ -205,13 +210,8 @@ impl Clusters {
             .watch(&self.informers.of::<StorageClass>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<PodDisruptionBudget>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<Namespace>(), to_cluster_key(&cluster_index))
-            .spawn(
-                tasks,
-                Arc::new(
-                    Scaler::new(self.client, &self.informers, accounts, options, defaults, self.provider, events)
-                        .with_image_keeper(self.keepers.images),
-                ),
-            );
+            .spawn(tasks, reconciler);
+        pod_size_check
     }
 }
 

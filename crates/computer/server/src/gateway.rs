@@ -62,6 +62,15 @@ pub(super) async fn check_stored_tokens(core: &Core) -> Result<()> {
     Ok(())
 }
 
+/// The components that start before the gateway, and that it calls.
+pub(super) struct GatewayServices {
+    pub(super) market: Option<Market>,
+    /// The SSH gateway reaches its VMs through it.
+    pub(super) endpoint: Option<links::Endpoint>,
+    pub(super) webhooks: Arc<OwnerWebhooks>,
+    pub(super) pod_sizes: clusters::PodSizeCheck,
+}
+
 /// A gateway whose sockets are bound.
 pub(super) struct BoundGateway {
     listener: Listener,
@@ -148,17 +157,16 @@ impl BoundGateway {
         host_of(&self.api_url)
     }
 
-    /// Starts the gateway, and the SSH gateway if it is enabled. That one reaches its VMs through `endpoint`.
+    /// Starts the gateway, and the SSH gateway if it is enabled.
     pub(super) async fn start(
         self,
         core: &Core,
         informers: &Informers,
-        market: Option<Market>,
-        endpoint: Option<links::Endpoint>,
-        webhooks: Arc<OwnerWebhooks>,
+        services: GatewayServices,
         tasks: &mut TaskSet,
     ) -> Result<gateway::Admission> {
         let Self { listener, reservation, socket, terminates_tls, ssh, mut options, api_url } = self;
+        let GatewayServices { market, endpoint, webhooks, pod_sizes } = services;
         reservation.keep_until(tasks.shutdown().clone());
         let (server, state_dir) = (&core.api.server, &core.config.state_dir);
         let component = core.application.component(names::GATEWAY).expect("a Gateway has this Component");
@@ -171,6 +179,7 @@ impl BoundGateway {
             root: core.api.client.cluster(api::account::ROOT),
             vault: core.storage.vault.clone(),
             usage: UsageReader { registry: server.registry(), state_dir: state_dir.clone() },
+            pod_sizes,
             api_origin: origin(&api_url),
             local_api_origin: server_base::addresses::local_url(core.api.advertised),
             ca_pem: server.key_updates().ca_bundle(),

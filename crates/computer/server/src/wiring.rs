@@ -19,7 +19,7 @@ use crate::atproto_relay::AtprotoRelay;
 use crate::certificates::AutomaticCertificates;
 use crate::cloud_nodes::{self, CloudRouter};
 use crate::components::{Core, NodeResources};
-use crate::gateway::BoundGateway;
+use crate::gateway::{BoundGateway, GatewayServices};
 use crate::ingress::Ingress;
 use crate::link_endpoint::LinkHandover;
 use crate::listen::SharedPorts;
@@ -38,7 +38,7 @@ use api::NodeClaim;
 use api::account::ROOT;
 use applications::{Runtime, names};
 use cloud::CloudNodes;
-use clusters::{Clusters, MachineIndex};
+use clusters::{Clusters, MachineIndex, PodSizeCheck};
 use compute_api::image_keeper::ImageKeeper;
 use compute_api::{DiskAttacher, NodeProvider};
 use controller_runtime::{InformerOptions, Informers};
@@ -229,7 +229,7 @@ impl Core {
         gateway.set_ingress(&ingress);
         let traffic = ingress.traffic.clone();
         let visitors = ingress.visitors.clone();
-        self.start_cluster_controllers(informers, provider, image_keeper, ingress, tasks);
+        let pod_sizes = self.start_cluster_controllers(informers, provider, image_keeper, ingress, tasks);
         crate::releases::start(self, informers, &traffic, tasks);
         let renting = market.as_ref().map(|market| market.gateway_service.clone());
         let webhooks = self.start_owner_webhooks(informers, renting, is_drill, tasks);
@@ -244,7 +244,8 @@ impl Core {
         self.acme.start_delegation(&self.peers, tasks);
         crate::relays::start_forwarding(self, market.as_ref().map(|market| market.rentals.clone()), tasks);
         let endpoint = link.as_ref().map(|link| link.endpoint.clone());
-        visitors.connect(gateway.start(self, informers, market.clone(), endpoint, webhooks, tasks).await?);
+        let services = GatewayServices { market: market.clone(), endpoint, webhooks, pod_sizes };
+        visitors.connect(gateway.start(self, informers, services, tasks).await?);
         self.application.finish_startup();
         self.phases.set_started(Phase::Controllers, &self.checks, tasks);
         Ok(controllers)
@@ -412,7 +413,7 @@ impl Core {
         image_keeper: Arc<dyn ImageKeeper>,
         ingress: Ingress,
         tasks: &mut TaskSet,
-    ) {
+    ) -> PodSizeCheck {
         let Self { config, api, .. } = self;
         let waker = TrafficWaker { traffic: ingress.traffic.clone(), timeout: config.clusters.wake_timeout };
         api.tunnels.set_suspended_clusters(Arc::new(waker));
@@ -457,7 +458,7 @@ impl Core {
             defaults: api.settings.cluster_defaults(),
             options,
         }
-        .spawn(tasks);
+        .spawn(tasks)
     }
 }
 

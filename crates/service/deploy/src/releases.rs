@@ -20,6 +20,7 @@ pub(crate) use submission::{
 use crate::objects::find_container;
 use crate::text;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 
@@ -78,6 +79,9 @@ pub struct Release {
     /// In the result of a rollback, what it changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub effects: Vec<String>,
+    /// In the result of a rollback's dry run, the Pod template that it would submit. Clients do not receive it.
+    #[serde(skip)]
+    pub template: Value,
 }
 
 impl Release {
@@ -96,6 +100,7 @@ impl Release {
             digest: record.findings.digest.clone(),
             warnings: Vec::new(),
             effects: Vec::new(),
+            template: Value::Null,
         }
     }
 }

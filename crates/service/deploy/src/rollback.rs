@@ -125,7 +125,7 @@ impl Rollback {
             release.effects.extend(restoration.as_ref().map(Restoration::describe));
         }
         if self.dry_run {
-            return Ok(release);
+            return Ok(Release { template, ..release });
         }
         if let Some(restoration) = restoration {
             restoration.write(client).await?;

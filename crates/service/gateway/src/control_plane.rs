@@ -13,6 +13,7 @@ use api::account::{
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
 use controller_runtime::{CallBudget, Client, Transport};
+use serde_json::Value;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,6 +55,15 @@ pub trait ControlPlane: AccountDirectory {
 
     /// Returns an account's memory budget and its use, unless the account is gone or is the operator's.
     async fn memory(&self, account: &Account) -> Result<Option<MemoryUsage>>;
+
+    /// Returns the limit that keeps the Pods of `template` off every node that the cluster has or can get. The cluster
+    /// need not exist yet.
+    async fn exceeded_node_limit(
+        &self,
+        account: &Account,
+        cluster: &Cluster,
+        template: &Value,
+    ) -> Result<Option<String>>;
 
     /// Returns an account's node time, storage and traffic in a month.
     async fn monthly_usage(&self, account: &Account, month: Month) -> Result<MonthlyUsage>;

@@ -69,10 +69,7 @@ impl Caches {
     /// Returns `None` if the cluster has no machine, or is large and is starting one, because most decisions then write
     /// something, and if the cache lacks the template of a DaemonSet.
     pub(crate) fn view(&self, key: &ObjectKey, tenant: &Arc<str>, options: &Options) -> Option<View> {
-        let claims = self.node_claims.indexed(CLUSTER_INDEX, &key.cluster, &key.name);
-        let mut view = view_of_claims(claims.into_iter().map(|(_, claim)| claim).collect(), options);
-        view.nodes = self.nodes.in_cluster(tenant);
-        view.daemon_sets = self.daemon_sets.in_cluster(tenant);
+        let mut view = self.view_of_nodes(key, tenant, options);
         if (view.machines.is_empty() && view.nodes.is_empty()) || !view.daemon_sets.iter().all(|set| has_template(set))
         {
             return None;
@@ -84,7 +81,6 @@ impl Caches {
         }
         let exhausted = self.pods.indexed(EXHAUSTED_INDEX, tenant, "").into_iter().map(|(_, pod)| pod);
         view.finished_exhausted_pods = exhausted.filter(|pod| view.node(node_of(pod)).is_some()).collect();
-        view.limit_ranges = self.limit_ranges.in_cluster(tenant);
         view.namespaces = self.namespaces.in_cluster(tenant);
         view.budgets = self.budgets.in_cluster(tenant);
         if view.pods.by_node().values().any(|summary| summary.uses_pvcs) {
@@ -95,6 +91,16 @@ impl Caches {
             );
         }
         Some(view)
+    }
+
+    /// Returns a view with only the machines, the Nodes, and the objects that reserve room on each node.
+    pub(crate) fn view_of_nodes(&self, key: &ObjectKey, tenant: &str, options: &Options) -> View {
+        let claims = self.node_claims.indexed(CLUSTER_INDEX, &key.cluster, &key.name);
+        let mut view = view_of_claims(claims.into_iter().map(|(_, claim)| claim).collect(), options);
+        view.nodes = self.nodes.in_cluster(tenant);
+        view.daemon_sets = self.daemon_sets.in_cluster(tenant);
+        view.limit_ranges = self.limit_ranges.in_cluster(tenant);
+        view
     }
 }
 

@@ -80,6 +80,17 @@ pub(super) fn plan_moves(
     (planner.finish(), placed_on_existing)
 }
 
+/// Returns the type of a new node for the Pod, regardless of the limits on the number of nodes. `view` has no nodes, so
+/// the time is irrelevant.
+pub(super) fn type_for_requests(
+    pod: &Pod,
+    requested: &Resources,
+    view: &View,
+    settings: &Settings,
+) -> Result<MachineType, Obstacle> {
+    Trials::new(&Simulation::new(view, 0), settings).type_for(pod, requested, view, settings)
+}
+
 struct Planner<'a> {
     view: &'a View,
     state: &'a State,

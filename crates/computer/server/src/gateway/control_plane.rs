@@ -17,8 +17,8 @@ use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
 use controller_runtime::{CallBudget, Client, Patch, Transport};
 use gateway::{Account, AccountDirectory, ApiAddress, ControlPlane, ErrorKind, MemberAccess, Result};
-use k8s_openapi::api::core::v1::Namespace;
-use serde_json::json;
+use k8s_openapi::api::core::v1::{Namespace, PodSpec};
+use serde_json::{Value, json};
 use server_base::accounts::OwnedAccounts;
 use server_base::kubeconfig;
 use std::collections::{BTreeSet, HashSet};
@@ -36,6 +36,7 @@ pub(super) struct LocalControlPlane {
     pub(super) root: Client,
     pub(super) vault: Arc<dyn Vault>,
     pub(super) usage: UsageReader,
+    pub(super) pod_sizes: clusters::PodSizeCheck,
     pub(super) api_origin: String,
     /// The origin of the Kubernetes API for the clients on this host.
     pub(super) local_api_origin: String,
@@ -147,6 +148,18 @@ impl ControlPlane for LocalControlPlane {
     async fn memory(&self, account: &Account) -> Result<Option<MemoryUsage>> {
         let Some(workspace) = self.accounts.get(account.did.as_str()).await? else { return Ok(None) };
         Ok(Some(self.usage.memory(&workspace).await?))
+    }
+
+    async fn exceeded_node_limit(
+        &self,
+        account: &Account,
+        cluster: &Cluster,
+        template: &Value,
+    ) -> Result<Option<String>> {
+        // The API server explains an invalid template when it is written.
+        let Ok(spec) = serde_json::from_value::<PodSpec>(template["spec"].clone()) else { return Ok(None) };
+        let workspace = self.account_id(account).await?;
+        Ok(self.pod_sizes.exceeded_limit(&workspace, cluster, spec).await)
     }
 
     async fn monthly_usage(&self, account: &Account, month: Month) -> Result<MonthlyUsage> {

@@ -1,10 +1,10 @@
 //! The methods that list, read, roll back and delete the apps from `deployImage`.
 
 use super::Call;
-use crate::Result;
 use crate::app_cache::Listing;
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, Phase};
+use crate::{Error, Result};
 use api::Cluster;
 use deploy::{AppDetails, AppList, LogQuery, Rollback};
 use futures_util::{StreamExt, stream};
@@ -30,6 +30,14 @@ pub(super) fn author(caller: &Caller) -> String {
     let user = caller.member.as_ref().map_or(&caller.account, |member| &member.account);
     let name = caller.name.as_deref().or(user.handle.as_ref().map(atproto::Handle::as_str));
     name.unwrap_or(user.did.as_str()).to_owned()
+}
+
+/// Refuses a release that no node can hold, because the app's Pod may stop before the new one is scheduled.
+pub(super) async fn check_pod_size(caller: &Caller, cluster: &Cluster, app: &str, template: &Value) -> Result<()> {
+    match caller.gateway.control_plane.exceeded_node_limit(&caller.account, cluster, template).await? {
+        Some(limit) => Err(Error::invalid(format!("no node can hold a Pod of {app}: {limit}"))),
+        None => Ok(()),
+    }
 }
 
 /// `listApps`. It only reads the store, so it neither wakes nor loads a cluster.
@@ -97,6 +105,12 @@ pub(crate) async fn rollback(Call { caller, input }: Call) -> Result<Value> {
     let mut rollback: Rollback = input.parse()?;
     rollback.author = Some(author(&caller));
     let cluster = caller.ready_cluster(&cluster).await?;
+    let dry_run = Rollback { dry_run: true, ..rollback.clone() };
+    let preview = dry_run.run(&caller.client_of(&cluster), &cluster, &name).await?;
+    check_pod_size(&caller, &cluster, &name, &preview.template).await?;
+    if rollback.dry_run {
+        return Ok(json!(preview));
+    }
     Ok(json!(rollback.run(&caller.client_of(&cluster), &cluster, &name).await?))
 }
 

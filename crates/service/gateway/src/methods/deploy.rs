@@ -3,7 +3,7 @@
 pub(crate) mod project;
 
 use super::Call;
-use super::apps::Target;
+use super::apps::{Target, check_pod_size};
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, check_ready};
 use crate::permissions::Action;
@@ -98,7 +98,10 @@ fn may_move_short_names(caller: &Caller) -> bool {
 
 /// An app or a project with valid settings.
 trait Work: Sync {
-    type Output: Send;
+    type Output: Send + Sync;
+
+    /// The manifests of the Deployments that get a release, in the output of a dry run.
+    fn released(output: &Self::Output) -> Vec<&Value>;
 
     /// Makes a dry run for a cluster that does not exist yet. `source` is connected to the cluster that it copies.
     fn preview_new(
@@ -117,6 +120,13 @@ trait Work: Sync {
 
 impl Work for Settings {
     type Output = Deployed;
+
+    fn released(output: &Deployed) -> Vec<&Value> {
+        if output.unchanged {
+            return Vec::new();
+        }
+        output.objects.iter().filter(|object| object["kind"] == "Deployment").collect()
+    }
 
     async fn preview_new(&self, source: Option<&Client>, cluster_name: &str) -> Result<Deployed> {
         match source {
@@ -170,15 +180,14 @@ impl<W: Work> Run<'_, W> {
         caller.check_access_change(&cluster, cluster_settings.access)?;
         let openings = cluster_settings.isolation().openings();
         caller.check_isolation_change(&cluster, openings)?;
+        // Settings that the run cannot use must change nothing.
+        let output = self.work.write(caller, &cluster, true).await?;
+        self.check_pod_sizes(&cluster, &output).await?;
         if self.dry_run {
-            let output = self.work.write(caller, &cluster, true).await?;
             return Ok(Outcome { output, cluster_created: false, expires_at: cluster.expires_at(), warning: None });
         }
+        drop(output);
         let restricts_access = cluster_settings.restricts_access(&cluster);
-        if restricts_access {
-            // Settings that the run cannot use must not close the cluster.
-            self.work.write(caller, &cluster, true).await?;
-        }
         let restricted = cluster_settings.restrict_access(&caller.workspace(), cluster.clone()).await?;
         let warning = deploy::access::closed_ports_warning(&cluster, &restricted);
         openings.apply(&caller.workspace(), &caller.client_of(&cluster), &cluster).await?;
@@ -206,6 +215,11 @@ impl<W: Work> Run<'_, W> {
             .work
             .preview_new(source.as_ref().map(|source| caller.client_of(source)).as_ref(), cluster_name)
             .await?;
+        let mut planned = settings.new_cluster(cluster_name);
+        if let Some(source) = &source {
+            planned.spec.nodes.clone_from(&source.spec.nodes);
+        }
+        self.check_pod_sizes(&planned, &output).await?;
         if self.dry_run {
             return Ok(Outcome { output, cluster_created: true, expires_at: None, warning: None });
         }
@@ -236,6 +250,14 @@ impl<W: Work> Run<'_, W> {
         let output = written
             .map_err(|error| error.kind.with(format!("{}. The new cluster {cluster_name} remains", error.message)))?;
         Ok(Outcome { output, cluster_created: true, expires_at: cluster.expires_at(), warning: None })
+    }
+
+    async fn check_pod_sizes(&self, cluster: &Cluster, preview: &W::Output) -> Result<()> {
+        for deployment in W::released(preview) {
+            let app = deployment["metadata"]["name"].as_str().unwrap_or_default();
+            check_pod_size(self.caller, cluster, app, &deployment["spec"]["template"]).await?;
+        }
+        Ok(())
     }
 
     async fn fork_source(&self) -> Result<Option<Cluster>> {

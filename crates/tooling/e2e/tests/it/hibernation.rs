@@ -53,7 +53,8 @@ fn the_list_of_apps_covers_hibernated_clusters_and_loads_none() -> Result<()> {
     let names = ["blog", "shop"];
     for name in names {
         // No node fits the Pod.
-        env.run(&["deploy", IMAGE, "--from=registry", "--name", name, "--port=80", "--cpu=99", "--no-wait"])?;
+        let flags = ["--from=registry", "--port=80", "--architecture=arm64", "--no-wait"];
+        env.run(&[&["deploy", IMAGE, "--name", name][..], &flags[..]].concat())?;
         env.run(&["cluster", "sleep", name])?;
     }
     env.run(&["cluster", "create", "empty"])?;

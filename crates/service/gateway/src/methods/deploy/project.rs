@@ -76,6 +76,13 @@ async fn find_in_registry(caller: &Caller, service: &Service) -> Result<Option<I
 impl Work for Plan {
     type Output = DeployedProject;
 
+    fn released(output: &DeployedProject) -> Vec<&Value> {
+        let is_changed =
+            |name: &Value| output.services.iter().any(|service| service.changed && *name == service.name.as_str());
+        let deployments = output.objects.iter().filter(|object| object["kind"] == "Deployment");
+        deployments.filter(|deployment| is_changed(&deployment["metadata"]["name"])).collect()
+    }
+
     async fn preview_new(&self, source: Option<&Client>, cluster_name: &str) -> Result<DeployedProject> {
         Ok(self.preview(source, &deploy::new_cluster(cluster_name)).await?)
     }

@@ -103,6 +103,46 @@ fn an_image_whose_volume_has_moved_does_not_start_on_an_empty_one() -> Result<()
 }
 
 #[test]
+fn a_release_that_no_node_can_hold_changes_nothing() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    let flags = "registry.test/shop:1 --from registry --port 80 --volume /data --env ROW=first";
+    let too_large = "no node can hold a Pod of shop: it requests memory 512Gi, but the largest node has 7885Mi";
+    deploy_script(cli, &format!("{flags} --memory 512Gi"), SHOP_SCRIPT)?.expect_error(too_large)?;
+    ensure!(!cli.output("cluster list")?.contains("shop"));
+
+    let site = site(&deploy_script(cli, flags, SHOP_SCRIPT)?.ok()?)?;
+    cli.run(&format!("deploy {flags} --memory 512Gi"))?.expect_error(too_large)?;
+    cli.run(&format!("deploy {flags} --cpu 99"))?.expect_error("it requests cpu 99")?;
+    let session = fixture.gateway.sign_in("first.test")?;
+    let image = json!({"reference": IMAGE, "defaults": {}});
+    let services = json!([{"name": "db", "image": image, "reservations": {"memoryMiB": 512 << 10}}]);
+    for (method, input) in [
+        ("deployImage", json!({"name": "shop", "form": {"memory": "512Gi"}})),
+        ("deployProject", json!({"cluster": "shop", "name": "shop", "services": services})),
+    ] {
+        let refused = fixture.gateway.try_call(&session, method, &input)?;
+        let body = String::from_utf8_lossy(&refused.body);
+        ensure!(body.contains("it requests memory 512Gi"), "{method}: {body}");
+    }
+    assert_eq!(cli.json("app get shop")?["releases"][0]["revision"], 1);
+    site.expect("/", 200, "first")?;
+
+    cli.output(&format!("deploy {flags} --memory 1Gi"))?;
+    cli.output(&format!("deploy {flags} --memory 64Mi"))?;
+    cli.output("cluster update shop --memory 512Mi")?;
+    cli.output("cluster sleep shop")?;
+    until("the rollback's refusal", WAIT_TIMEOUT, || {
+        let input = json!({"cluster": "shop", "name": "shop", "revision": 2, "dryRun": true});
+        let answer = fixture.gateway.try_call(&session, "rollbackApp", &input)?;
+        Ok(String::from_utf8_lossy(&answer.body).contains("the largest node has 421Mi"))
+    })?;
+    cli.run("app rollback shop --to 2")?.expect_error("no node can hold a Pod of shop")?;
+    cli.output("cluster delete shop")?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
 fn a_release_fails_if_a_volume_of_its_image_is_refused() -> Result<()> {
     let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
     let cli = &fixture.cli;
