@@ -2,8 +2,9 @@
 
 use crate::volumes::{claim, pod, shell, start};
 use anyhow::{Context, Result, ensure};
-use e2e::gateway::{GatewayEnv, User};
+use e2e::gateway::{Credential, GatewayEnv, User, block_on};
 use e2e::{Artifacts, Kubectl, TestEnv};
+use gateway_protocol::tokens::account_key_in;
 use os_linux::namespace::{Namespace, within_new};
 use serde_json::{Value, json};
 use std::fs;
@@ -12,6 +13,7 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use vault::{Expected, Vault};
 
 pub(crate) fn is_root() -> bool {
     fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
@@ -177,6 +179,23 @@ fn check_host_finding(env: &TestEnv, agent: &Path, name: &str) -> Result<Value> 
 const WITHOUT_NAMESPACES: [&str; 6] =
     ["unshare", "-Ur", "sh", "-ec", r#"echo 0 >/proc/sys/user/max_user_namespaces; exec "$@""#, "sh"];
 
+/// Starts an unconfined server that has stored `token`. An unreadable entry makes its check at the start inconclusive, as
+/// a sealed vault does.
+fn check_token_is_refused_at_use(env: TestEnv, token: &str) -> Result<()> {
+    let path = format!("gateway/api-tokens/{}/0", account_key_in(token).context("the token has no account")?);
+    block_on(async {
+        let vault = crate::renting::open_vault(&env.directory().join("state"))?;
+        vault.put(&path, b"unreadable", Expected::Absent).await?;
+        anyhow::Ok(())
+    })?;
+    env.start()?;
+    let gateway = GatewayEnv::connect(env)?;
+    let response = gateway.try_call(&Credential::Bearer(token.to_owned()), "listClusters", &json!({}))?;
+    let error = String::from_utf8_lossy(&response.body);
+    ensure!(error.contains("the operator account cannot use tokens"), "{}: {error}", response.status);
+    gateway.env.teardown()
+}
+
 #[test]
 fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
     if !is_root() {
@@ -221,13 +240,11 @@ fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
     env.stop()?;
     env.set_flags(&["--no-prepare", "--allow-unconfined-vms"]);
     env.start()?;
-    env.run(&create_token)?;
+    let token = env.run(&create_token)?;
     env.stop()?;
     env.set_flags(&["--no-prepare"]);
     ensure!(env.start().is_err(), "an unconfined server has started with a token");
-    env.set_flags(&["--no-prepare", "--allow-unconfined-vms"]);
-    env.start()?;
-    env.teardown()?;
+    check_token_is_refused_at_use(env, token.trim())?;
 
     // An edit cannot admit an account either, and the stored edit prevents an unconfined start.
     let user = User::create(&network, "user.test")?;
