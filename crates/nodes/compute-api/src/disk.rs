@@ -5,6 +5,11 @@ use async_trait::async_trait;
 use node_api::disk::DiskAddress;
 use std::path::Path;
 
+/// Below this much free space, the host pauses a machine that is filling its disk.
+pub const PAUSE_BELOW_FREE_MIB: u64 = 96;
+/// The free space from which that machine runs again.
+pub const RESUME_FROM_FREE_MIB: u64 = 128;
+
 /// How a machine may use a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskAccess {

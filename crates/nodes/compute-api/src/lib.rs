@@ -17,7 +17,7 @@ pub mod vm_conformance;
 pub mod vm_image;
 
 pub use bandwidth::{BandwidthLimits, Throttle};
-pub use disk::{DiskAccess, DiskAttacher, DiskError};
+pub use disk::{DiskAccess, DiskAttacher, DiskError, PAUSE_BELOW_FREE_MIB, RESUME_FROM_FREE_MIB};
 pub use node_api::Architecture;
 pub use node_service::{CallingNode, NodeService};
 pub use vm::{VmEndReason, VmProvider, VmRequest, VmState};

@@ -14,6 +14,7 @@ mod acceleration;
 mod changed_blocks;
 mod check;
 mod console;
+mod disk_growth;
 mod disk_throttle;
 mod firecracker;
 mod guest;

@@ -5,12 +5,13 @@
 //! reports a fatal error, or the helper process that carries its cluster's network exits. Its files remain until it is
 //! *released*, which stops QEMU and deletes them.
 
+mod disk_space;
 mod firecracker;
 mod suspend;
 
 use crate::console::{ConsoleScanner, ConsoleStatus};
 use crate::guest::{CONSOLE_FILE, JOIN_FILE, QEMU_LOG_FILE, RECORD_FILE, process_name};
-use crate::monitor::{self, Monitor};
+use crate::monitor::Monitor;
 use crate::record::{Record, Recovery, Timings, plan_recovery};
 use crate::sandbox::cgroup;
 use crate::vmm::{self, LogWriters};
@@ -190,16 +191,6 @@ impl Machine {
             && let Err(error) = self.if_running(|monitor| disk_throttle::apply(monitor, &self.options))
         {
             tracing::warn!(%error, "cannot limit the disk bandwidth of a machine");
-        }
-    }
-
-    /// Resumes the machine if a full disk has paused it and there is free space again.
-    pub(crate) fn resume_after_disk_full(&self) {
-        if self.dir.join(monitor::SOCKET_FILE).exists()
-            && files::require_free_space(&self.dir, self.options.min_free_state_mib).is_ok()
-            && let Err(error) = self.connect_monitor().and_then(|mut monitor| monitor.resume_after_disk_full())
-        {
-            tracing::debug!(%error, "cannot query the status of a machine");
         }
     }
 

@@ -75,15 +75,6 @@ impl Monitor {
         Self::new(connect_socket(&socket_path(&File::open(dir)?), timeout)?, timeout)
     }
 
-    /// Resumes the machine if QEMU has paused it because the host's disk was full.
-    pub(crate) fn resume_after_disk_full(&mut self) -> io::Result<()> {
-        if self.execute("query-status", &json!({}), None)?["status"] == "io-error" {
-            tracing::info!("resuming a machine that was paused because the disk was full");
-            self.unpause()?;
-        }
-        Ok(())
-    }
-
     /// Presses Ctrl-Alt-Del, on which the guest's init process shuts down, and makes QEMU exit at the reset that
     /// follows. Unlike the ACPI power button, the keyboard needs neither kernel modules nor a daemon in the guest.
     pub(crate) fn request_shutdown(&mut self) -> io::Result<()> {
@@ -106,7 +97,7 @@ impl Monitor {
 
     /// Pauses the VM, which flushes its disks, and passes its migration stream to `read`.
     pub(crate) fn migrate(&mut self, read: impl FnOnce(UnixStream) -> io::Result<()>) -> io::Result<()> {
-        self.execute("stop", &json!({}), None)?;
+        self.pause()?;
         self.execute("migrate-set-parameters", &json!({"max-bandwidth": UNLIMITED_BANDWIDTH}), None)?;
         // QEMU cannot migrate to a regular file descriptor.
         let (stream, qemu_end) = UnixStream::pair()?;
@@ -149,8 +140,18 @@ impl Monitor {
         }
     }
 
+    /// Returns the VM's run state, such as `running`, `paused` or `io-error`.
+    pub(crate) fn status(&mut self) -> io::Result<String> {
+        let response = self.execute("query-status", &json!({}), None)?;
+        Ok(response["status"].as_str().unwrap_or_default().to_owned())
+    }
+
     pub(crate) fn is_running(&mut self) -> io::Result<bool> {
-        Ok(self.execute("query-status", &json!({}), None)?["status"] == "running")
+        Ok(self.status()? == "running")
+    }
+
+    pub(crate) fn pause(&mut self) -> io::Result<()> {
+        self.execute("stop", &json!({}), None).map(drop)
     }
 
     pub(crate) fn unpause(&mut self) -> io::Result<()> {

@@ -9,6 +9,7 @@ mod firecracker;
 mod kvm_retry;
 mod suspend;
 mod vms;
+mod watch;
 
 use crate::guest::Hardware;
 use crate::launch::LaunchSpec;
@@ -33,15 +34,12 @@ use node_api::disk::DiskAddress;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 use tokio::sync::OnceCell;
 use tokio::task::AbortHandle;
+use watch::watch_machine;
 
 /// Provides microVMs on this host. Dropping it leaves them running; a new one adopts them.
 #[derive(Debug)]
@@ -450,52 +448,11 @@ impl DiskAttacher for HostProvider {
     }
 }
 
-/// Polls a machine until it is lost: periodically, and immediately when QEMU exits.
-async fn watch_machine(machine: Arc<Machine>, options: Arc<HostOptions>) {
-    let (mut exit_fd, mut exit_seen) = (None, false);
-    let mut last_resume_check = Instant::now();
-    loop {
-        let polled = machine.clone();
-        let Ok(state) = run_blocking(move || polled.poll()).await else { return };
-        let interval = match state {
-            MachineState::Lost { .. } => return,
-            MachineState::Starting => options.starting_interval,
-            MachineState::Running | MachineState::Unknown { .. } => options.running_interval,
-        };
-        if last_resume_check.elapsed() >= options.running_interval {
-            let maybe_paused = machine.clone();
-            let maintain = move || {
-                maybe_paused.throttle_disks();
-                maybe_paused.resume_after_disk_full();
-            };
-            let _ = run_blocking(maintain).await;
-            last_resume_check = Instant::now();
-        }
-        if exit_fd.is_none() {
-            exit_fd = machine.exit_fd().and_then(register_readable);
-        }
-        match &exit_fd {
-            // The pidfd stays readable, so wait for it only once. The next poll should return `Lost`.
-            Some(exit_fd) if !exit_seen => {
-                exit_seen = tokio::time::timeout(interval, exit_fd.readable()).await.is_ok();
-            }
-            _ => tokio::time::sleep(interval).await,
-        }
-    }
-}
-
 /// A locked state directory and its machines.
 struct OpenedStateDir {
     options: HostOptions,
     lock: File,
     machines: Vec<(MachineId, Machine)>,
-}
-
-/// Registers a descriptor with tokio. The constructor is deprecated because some types can change their descriptor
-/// while registered, which an `OwnedFd` cannot.
-#[allow(deprecated)]
-fn register_readable(fd: OwnedFd) -> Option<AsyncFd<OwnedFd>> {
-    AsyncFd::with_interest(fd, Interest::READABLE).ok()
 }
 
 fn open_state_dir(mut options: HostOptions) -> Result<OpenedStateDir, Error> {

@@ -123,7 +123,7 @@ pub(crate) fn save(
     let to_error = |error: io::Error| error.downcast().unwrap_or_else(Error::file("save the VM in", dir));
     let mut monitor = Monitor::connect(dir, options.monitor_timeout).map_err(to_error)?;
     if !monitor.is_running().map_err(to_error)? {
-        // QEMU pauses a VM only for this reason.
+        // A VM is paused only for this reason.
         return Err(Error::DiskFull(dir.to_owned()));
     }
     if setup.has_balloon {

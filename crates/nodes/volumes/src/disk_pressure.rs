@@ -1,13 +1,14 @@
 //! Notifies tenants when the host's disk is full.
 //!
-//! The disk images of node VMs are sparse files, so a guest's write can fail because the host's disk is full. QEMU then
-//! pauses the VM, which cannot report the problem itself. This monitor records a warning Event on every unfinished Pod
-//! instead.
+//! The disk images of node VMs are sparse files, so they can fill the host's disk. The host pauses a VM that is about to
+//! do so, and QEMU pauses one whose write does not fit. A paused VM cannot report the problem itself. This monitor
+//! records a warning Event on every unfinished Pod instead.
 //!
 //! Storing those Events needs disk space too. The monitor therefore keeps a reserve file, and deletes it when the disk
 //! fills up. The file is needed only while nodes exist. Each node has a `NodeClaim` object.
 
 use api::NodeClaim;
+use compute_api::{PAUSE_BELOW_FREE_MIB, RESUME_FROM_FREE_MIB};
 use controller_runtime::{EventRecorder, Informers, Store};
 use k8s_openapi::api::core::v1::Pod;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
@@ -20,15 +21,15 @@ use stored_files::{ClustersDirectory, content};
 
 const RESERVE_FILE: &str = "disk-reserve";
 const RESERVE_BYTES: u64 = 32 << 20;
-/// The disk counts as full below this much free space. Deleting the reserve file alone does not free enough for nodes
-/// to resume.
-const FULL_THRESHOLD_BYTES: u64 = 16 << 20;
-const RECOVERED_THRESHOLD_BYTES: u64 = 64 << 20;
+/// The reserve file is deleted below this much free space. That alone does not free enough for nodes to resume.
+const RELEASE_THRESHOLD_BYTES: u64 = 16 << 20;
+const FULL_THRESHOLD_BYTES: u64 = PAUSE_BELOW_FREE_MIB << 20;
+const RECOVERED_THRESHOLD_BYTES: u64 = RESUME_FROM_FREE_MIB << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-const MESSAGE: &str = "The host's disk is full. A node that writes to a disk or volume is paused until the operator \
-                       frees space. Data that was fsynced is safe.";
+const MESSAGE: &str = "The host's disk is full. A node that writes to a disk or volume may be paused until the \
+                       operator frees space. Data that was fsynced is safe.";
 
 pub(crate) fn start(state_dir: PathBuf, informers: &Informers, events: EventRecorder, tasks: &mut TaskSet) {
     let (node_claims, pods) = (informers.of::<NodeClaim>().store().clone(), informers.of::<Pod>().store().clone());
@@ -69,7 +70,7 @@ impl Monitor {
     }
 
     fn report(&self) {
-        tracing::error!(directory = %self.state_dir.display(), "the disk of the state directory or of its `clusters` is full; nodes that write are paused");
+        tracing::error!(directory = %self.state_dir.display(), "the disk of the state directory or of its `clusters` is full; nodes that write may be paused");
         for (key, pod) in self.pods.all() {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
             if !matches!(phase, Some("Succeeded" | "Failed")) {
@@ -89,11 +90,11 @@ fn update_reserve(dir: &Path, has_nodes: bool) -> io::Result<u64> {
     let free = content::free_bytes(&File::open(dir)?)?;
     let reserve = dir.join(RESERVE_FILE);
     if reserve.exists() {
-        if !has_nodes || free < FULL_THRESHOLD_BYTES {
+        if !has_nodes || free < RELEASE_THRESHOLD_BYTES {
             fs::remove_file(reserve)?;
         }
     } else if has_nodes
-        && free >= RECOVERED_THRESHOLD_BYTES + 2 * RESERVE_BYTES
+        && free >= FULL_THRESHOLD_BYTES + RESERVE_BYTES
         && let Err(error) = fallocate(File::create(reserve)?, FallocateFlags::empty(), 0, RESERVE_BYTES)
     {
         tracing::debug!(%error, "cannot reserve disk space");

@@ -61,13 +61,22 @@ pub(super) fn evicted_image_bytes(dir: &Path) -> io::Result<u64> {
     Ok(total_bytes)
 }
 
-/// Advances the stamp of each volume. That makes a saved state unusable, so it must follow the removal of the manifest.
-pub(super) fn advance_stamps(dir: &Path) -> io::Result<()> {
+/// Lists the entries of the files that the machine can write.
+pub(crate) fn volume_entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
     for entry in durable_files::ignore_not_found(fs::read_dir(dir.join(DIR)))?.into_iter().flatten() {
         let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "rw")
-            && let Some(volume) = durable_files::ignore_not_found(File::open(path))?
-        {
+        if path.extension().is_some_and(|extension| extension == "rw") {
+            paths.push(path);
+        }
+    }
+    Ok(paths)
+}
+
+/// Advances the stamp of each volume. That makes a saved state unusable, so it must follow the removal of the manifest.
+pub(super) fn advance_stamps(dir: &Path) -> io::Result<()> {
+    for path in volume_entries(dir)? {
+        if let Some(volume) = durable_files::ignore_not_found(File::open(path))? {
             compute_api::changes::advance_stamp(&volume)?;
         }
     }

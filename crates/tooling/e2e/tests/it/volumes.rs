@@ -201,6 +201,42 @@ mod long {
     }
 
     #[test]
+    fn a_node_that_fills_the_host_disk_is_paused_while_space_is_left() -> Result<()> {
+        if !crate::confinement::is_root() {
+            test_support::skip!("needs root, because it mounts a small file system");
+        }
+        // Declared first, so that the environment stops its VMs before the disk is unmounted.
+        let disk;
+        let env = test_env()?;
+        env.crash();
+        disk = SmallDisk::mount(&env, 1024)?;
+        env.start()?;
+        let kubectl = env.cluster("filling", &[])?;
+        kubectl.apply(&claim("data", "1Gi").to_string())?;
+        start(&kubectl, &pod("writer", "data"))?;
+        disk.wait_for_reserve(true)?;
+        disk.fill(180)?;
+
+        let script = "for i in $(seq 120); do dd if=/dev/zero of=/data/$i bs=1M count=2 2>/dev/null; sync; done";
+        let writer = kubectl.stream(&["exec", "writer", "--", "sh", "-ec", script])?;
+        wait_for_warning(&kubectl, "pod/writer", "The host's disk is full")?;
+        let warned_at = Instant::now();
+        until("ten seconds to pass", WAIT_TIMEOUT, || Ok(warned_at.elapsed() > Duration::from_secs(10)))?;
+        let space = rustix::fs::statvfs(&disk.0)?;
+        let free_mib = (space.f_bavail * space.f_frsize) >> 20;
+        ensure!(free_mib >= 48, "the writer has left only {free_mib} MiB");
+
+        fs::remove_file(disk.0.join("filler"))?;
+        let (status, output) = writer.wait(WAIT_TIMEOUT)?;
+        ensure!(status.success(), "the writer failed: {output}");
+        env.run(&["cluster", "delete", "filling", "--purge"])?;
+        env.crash();
+        drop(disk);
+        env.start()?;
+        env.teardown()
+    }
+
+    #[test]
     fn a_full_host_disk_pauses_writers_and_loses_nothing() -> Result<()> {
         if !crate::confinement::is_root() {
             test_support::skip!("needs root, because it mounts a small file system");
