@@ -15,8 +15,9 @@ use atproto_server::{Listener, Listeners, LocalNetwork};
 use ingress_relay::RelayUrl;
 use market::Repository;
 use serde_json::Value;
+use server_base::findings::probe;
 use server_base::relay_exposure;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use store::Store;
@@ -38,13 +39,28 @@ impl LocalRepositoryConfig {
     /// Fails if the directory at `plc_url` would publish an address that other hosts cannot reach.
     pub fn validate(&self, plc_url: &Url) -> Result<()> {
         // The directory publishes the URL permanently, so a private address is acceptable only on a test network.
+        let is_test_network = plc_url.scheme() == "http";
+        ensure!(
+            is_test_network || !self.url.as_ref().is_some_and(is_loopback),
+            "other hosts cannot reach a --local-repository-url on loopback, and {plc_url} would publish it permanently; \
+             pass a public URL, or the directory of a local network as --plc-url"
+        );
         let is_public = self.url.is_some() || self.relay.as_ref().is_some_and(|relay| !relay.is_localhost());
         ensure!(
-            is_public || plc_url.scheme() == "http" && !self.listen.ip().is_unspecified(),
+            is_public || is_test_network && !self.listen.ip().is_unspecified(),
             "other hosts must reach the repository; pass its public address as --local-repository-url, or a public \
              ingress relay as --local-repository-relay"
         );
         Ok(())
+    }
+}
+
+/// Whether a URL leads each client to its own host, as one with an unspecified address does too.
+fn is_loopback(url: &Url) -> bool {
+    let host = probe::host_of(url);
+    match host.parse::<IpAddr>() {
+        Ok(address) => address.to_canonical().is_loopback() || address.is_unspecified(),
+        Err(_) => probe::is_localhost(host),
     }
 }
 
@@ -146,6 +162,21 @@ mod tests {
     use super::*;
     use atproto::ResolveError;
     use std::net::Ipv4Addr;
+
+    #[test]
+    fn only_a_test_network_registers_a_url_on_loopback() {
+        let validate = |url: &str, plc_url: &str| {
+            let listen = (Ipv4Addr::UNSPECIFIED, 2600).into();
+            let config = LocalRepositoryConfig { listen, url: Some(url.parse().unwrap()), relay: None };
+            config.validate(&plc_url.parse().unwrap())
+        };
+        validate("https://repository.test", "https://plc.test").unwrap();
+        for url in ["http://127.0.0.1:2600", "https://[::1]", "http://0.0.0.0:2600", "http://pds.localhost"] {
+            validate(url, "http://plc.test").unwrap();
+            let error = validate(url, "https://plc.test").unwrap_err().to_string();
+            assert!(error.contains("--local-repository-url") && error.contains("--plc-url"), "{url}: {error}");
+        }
+    }
 
     #[tokio::test]
     async fn a_tombstone_reaches_the_public_directory() -> Result<()> {
