@@ -78,6 +78,12 @@ fn parse_listeners(spec: &Value) -> Result<Box<[Arc<Listener>]>, Problem> {
             listener.problem = Some(Problem::unsupported("client certificates are not supported; remove tls.frontend"));
         }
     }
+    // The requests of each listener would reach the Pods without the encryption that the Gateway asks for.
+    if !spec["tls"]["backend"].is_null() {
+        for listener in &mut listeners {
+            listener.problem = Some(Problem::unsupported("TLS to backends is not supported; remove tls.backend"));
+        }
+    }
     Ok(listeners.into_iter().map(Arc::new).collect())
 }
 

@@ -148,6 +148,11 @@ mod tests {
     async fn each_kind_names_its_unsupported_part() {
         let parents = json!([{"name": "socialweb"}]);
         let tcp = json!([{"name": "ssh", "protocol": "TCP", "port": 22}]);
+        let backend_tls = json!({
+            "gatewayClassName": "socialweb",
+            "listeners": [{"name": "http", "protocol": "HTTP", "port": 80}],
+            "tls": {"backend": {"clientCertificateRef": {"name": "client"}}},
+        });
         let regex = json!([{"matches": [{"path": {"type": "RegularExpression"}}]}]);
         for (resource, spec, expected) in [
             ("httproutes", json!({"parentRefs": parents}), None),
@@ -155,6 +160,7 @@ mod tests {
             ("grpcroutes", json!({"parentRefs": parents}), Some("does not serve GRPCRoutes")),
             ("gateways", json!({"gatewayClassName": "socialweb", "listeners": tcp}), Some("listeners[0]: only HTTP")),
             ("gateways", json!({"gatewayClassName": "other", "listeners": tcp}), None),
+            ("gateways", backend_tls, Some("does not serve listeners[0]: TLS to backends")),
             ("referencegrants", json!({}), None),
         ] {
             let warnings = gateway_warnings(resource, &json!({"spec": spec}), &Objects).await;
