@@ -83,6 +83,14 @@ impl Site {
         let found = self.rules.credentials.iter().find(|credential| credential.id == id);
         found.filter(|credential| credential.is_valid_at(Timestamp::now()))
     }
+
+    /// Whether a subject that has access to the cluster also has it to the private routes of a host name.
+    pub(crate) fn opens_private_routes(&self, subject: &Subject, host: &str) -> bool {
+        match subject {
+            Subject::Credential(id) => self.credential(id).is_some_and(|found| found.opens_private_routes_of(host)),
+            Subject::Session(_) | Subject::Server => true,
+        }
+    }
 }
 
 /// The reason why a request was admitted.
@@ -247,10 +255,11 @@ impl Access {
         self.spent_codes.lock().put(state.to_owned(), ()).is_none()
     }
 
-    /// Completes when a stream that was admitted with `grant` must end.
+    /// Completes when a stream to `host` that was admitted with `grant` must end.
     pub(crate) fn wait_for_end(
         self: &Arc<Self>,
         cluster: &Arc<str>,
+        host: String,
         grant: &Grant,
         is_private_route: impl Fn() -> bool + Send + 'static,
     ) -> BoxFuture<'static, ()> {
@@ -261,14 +270,14 @@ impl Access {
             loop {
                 tokio::time::sleep(access.recheck_interval()).await;
                 let is_private_route = is_private_route();
-                if !Box::pin(access.is_still_valid(&cluster, &grant, is_private_route)).await {
+                if !Box::pin(access.is_still_valid(&cluster, &host, &grant, is_private_route)).await {
                     return;
                 }
             }
         })
     }
 
-    async fn is_still_valid(&self, cluster: &Arc<str>, grant: &Grant, is_private_route: bool) -> bool {
+    async fn is_still_valid(&self, cluster: &Arc<str>, host: &str, grant: &Grant, is_private_route: bool) -> bool {
         let site = match self.private_site(cluster, is_private_route) {
             Ok(Some(site)) => site,
             Ok(None) => return true,
@@ -278,6 +287,7 @@ impl Access {
         match grant {
             Grant::Public => false,
             Grant::ExemptPath(path) => site.rules.is_exempt(path),
+            Grant::Subject(subject) if is_private_route && !site.opens_private_routes(subject, host) => false,
             Grant::Subject(subject) => matches!(self.check(&site, subject).await, Ok(Some(_))),
         }
     }

@@ -25,7 +25,7 @@ pub(crate) fn is_private(metadata: &ObjectMeta) -> bool {
 #[derive(Clone)]
 pub(crate) struct Destination {
     cluster: Arc<str>,
-    host: String,
+    pub(crate) host: String,
     ingress: Option<ObjectKey>,
     services: Vec<ObjectKey>,
     has_private_http_route: bool,

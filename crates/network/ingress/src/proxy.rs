@@ -305,10 +305,11 @@ impl RequestGuard {
     fn access_end(&self, context: &Context, cluster: &Arc<str>) -> Option<BoxFuture<'static, ()>> {
         let grant = &self.visit.as_ref()?.grant;
         let destination = self.destination.clone()?;
+        let host = destination.host.clone();
         let routes = context.private_routes.clone();
         // A stream outlasts the deletion of the object that has made it private.
         let was_private = !matches!(grant, Grant::Public) && routes.covers(&destination);
-        Some(context.access.wait_for_end(cluster, grant, move || was_private || routes.covers(&destination)))
+        Some(context.access.wait_for_end(cluster, host, grant, move || was_private || routes.covers(&destination)))
     }
 
     fn keep_awake(&mut self, context: &Context, cluster: &str, head: &Parts) -> Result<(), Error> {

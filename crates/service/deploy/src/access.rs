@@ -63,6 +63,9 @@ pub struct NewCredential {
     /// By default, a link lasts 7 days, and a secret does not expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<u32>,
+    /// The URL that a link opens, which the cluster must serve. By default, it is the cluster's subdomain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page: Option<String>,
     /// The member who creates it.
     #[serde(skip)]
     pub created_by: Option<String>,
@@ -76,15 +79,15 @@ pub struct NewCredential {
 pub struct CreatedCredential {
     /// Its description, without the hash.
     pub credential: Credential,
-    /// The value of the header, or the argument of [`link_url`].
+    /// The value of the header, or the link's parameter `token`.
     pub token: String,
-    /// The link to the cluster's subdomain, if this is a link and the server serves Ingresses.
+    /// The link to its page, if this is a link and the server serves Ingresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
 }
 
 /// Returns the share link that opens `site_url`, which can have any host name and path of the cluster.
-pub fn link_url(site_url: &str, token: &str) -> Result<String, Error> {
+fn link_url(site_url: &str, token: &str) -> Result<url::Url, Error> {
     let invalid = |error: url::ParseError| Error::Invalid(format!("{site_url:?} is not a URL: {error}"));
     let site = url::Url::parse(site_url).map_err(invalid)?;
     let mut link = site.join(LINK_PATH).map_err(invalid)?;
@@ -93,7 +96,7 @@ pub fn link_url(site_url: &str, token: &str) -> Result<String, Error> {
     if path != "/" {
         link.query_pairs_mut().append_pair("path", path);
     }
-    Ok(link.into())
+    Ok(link)
 }
 
 /// Applies a change, and returns the updated cluster.
@@ -134,13 +137,14 @@ pub async fn create_credential(
     let (mut credential, token) = Credential::generate(cluster, new.kind, &new.name, now);
     credential.created_by.clone_from(&new.created_by);
     credential.expires_at = ttl_seconds.map(|seconds| now + SignedDuration::from_secs(seconds.into()));
-    let url = match &cluster.status.ingress_url {
+    let link = match new.page.as_ref().or(cluster.status.ingress_url.as_ref()) {
         Some(site_url) if is_link => Some(link_url(site_url, &token)?),
         _ => None,
     };
+    credential.host = link.as_ref().and_then(url::Url::host_str).map(str::to_owned);
     write(workspace, cluster, None, &|rules: &mut Rules| rules.credentials.push(credential.clone())).await?;
     credential.hash.clear();
-    Ok(CreatedCredential { credential, token, url })
+    Ok(CreatedCredential { credential, token, url: link.map(String::from) })
 }
 
 /// Revokes the share links and header secrets that `is_selected` accepts, and returns their number.
@@ -247,6 +251,7 @@ mod tests {
             kind: CredentialKind::Link,
             name: name.to_owned(),
             ttl_seconds,
+            page: None,
             created_by: None,
             has_private_routes: false,
         }
@@ -290,10 +295,23 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_link_is_made_for_the_host_of_its_page_or_for_the_subdomain() {
+        let (root, cluster) = public_cluster().await;
+        let mut cluster = set_mode(&root, cluster, AccessMode::Private).await.unwrap();
+        cluster.status.ingress_url = Some("https://shop.test".to_owned());
+        for (page, host) in [(None, "shop.test"), (Some("https://Admin.shop.test:8443/a"), "admin.shop.test")] {
+            let new = NewCredential { page: page.map(str::to_owned), ..link("review", None) };
+            let created = create_credential(&root, &cluster, &new).await.unwrap();
+            assert_eq!(created.credential.host.as_deref(), Some(host));
+            assert!(created.url.unwrap().starts_with(&format!("https://{host}")));
+        }
+    }
+
     #[test]
     fn a_link_keeps_the_host_and_the_path_of_its_site() {
-        assert_eq!(link_url("https://a.test", "t").unwrap(), format!("https://a.test{LINK_PATH}?token=t"));
+        assert_eq!(link_url("https://a.test", "t").unwrap().as_str(), format!("https://a.test{LINK_PATH}?token=t"));
         let link = link_url("http://a.test:81/b?c=d&e", "t").unwrap();
-        assert_eq!(link, format!("http://a.test:81{LINK_PATH}?token=t&path=%2Fb%3Fc%3Dd%26e"));
+        assert_eq!(link.as_str(), format!("http://a.test:81{LINK_PATH}?token=t&path=%2Fb%3Fc%3Dd%26e"));
     }
 }

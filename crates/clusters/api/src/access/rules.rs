@@ -71,6 +71,9 @@ pub struct Credential {
     /// The end of its validity. A share link always has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
+    /// The host name for which a share link was made. The links of release 0.1.5 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
 }
 
 impl Credential {
@@ -85,6 +88,7 @@ impl Credential {
             created_at: now,
             created_by: None,
             expires_at: None,
+            host: None,
         };
         (credential, token)
     }
@@ -92,6 +96,12 @@ impl Credential {
     /// Whether it has not expired.
     pub fn is_valid_at(&self, now: Timestamp) -> bool {
         self.expires_at.is_none_or(|expires_at| now < expires_at)
+    }
+
+    /// Whether it opens the routes of `host` that are [private by themselves](super::AUTH_ANNOTATION). Each credential
+    /// opens those that are private only because their cluster is.
+    pub fn opens_private_routes_of(&self, host: &str) -> bool {
+        self.kind == CredentialKind::Secret || self.host.as_deref() == Some(host)
     }
 }
 

@@ -6,11 +6,12 @@ mod page;
 mod sign_in;
 
 use super::headers::Target;
-use super::https;
+use super::{find_route, https};
 use crate::access::{Grant, Site, Visit, cookies, headers, origins};
 use crate::context::Context;
 use crate::error::{Error, text_response};
 use crate::listener::Connection;
+use crate::private_routes::Destination;
 use api::access::tickets::{Audience, CALLBACK_PATH, Subject, Visitor};
 use api::access::{CredentialKind, LINK_PATH, SECRET_HEADER};
 use bytes::Bytes;
@@ -91,13 +92,13 @@ impl Request<'_> {
         };
         let path = self.head.uri.path();
         match identified {
-            Ok(Some(visit)) => return Ok(ControlFlow::Continue(visit)),
+            Ok(Some(visit)) if self.is_opened_by(&visit.grant).await? => return Ok(ControlFlow::Continue(visit)),
             _ if self.site.rules.is_exempt(path) => {
                 let grant = Grant::ExemptPath(path.to_owned());
                 return Ok(ControlFlow::Continue(Visit { grant, visitor: Visitor::default() }));
             }
             Err(error) => return Err(error),
-            Ok(None) => {}
+            Ok(_) => {}
         }
         if let Some(response) = self.own_preflight() {
             return Ok(ControlFlow::Break(response));
@@ -109,6 +110,22 @@ impl Request<'_> {
             return self.redirect_to_https().map(ControlFlow::Break);
         }
         self.start_sign_in().await.map(ControlFlow::Break)
+    }
+
+    /// Whether a valid grant opens the request's route. Only the share link of another host name needs the route for that.
+    async fn is_opened_by(&self, grant: &Grant) -> Result<bool, Error> {
+        let Grant::Subject(subject) = grant else { return Ok(false) };
+        let host = &self.target.host;
+        if self.site.opens_private_routes(subject, host) {
+            return Ok(true);
+        }
+        let cluster = &self.site.cluster;
+        let route = find_route(self.context, cluster, self.head, self.target, self.connection).await?;
+        Ok(self.is_private_only_by_cluster(&Destination::new(cluster, host, route.as_ref())))
+    }
+
+    fn is_private_only_by_cluster(&self, destination: &Destination) -> bool {
+        self.site.object.is_private() && !self.context.private_routes.covers(destination)
     }
 
     async fn identify_by_header(&self, value: &HeaderValue) -> Result<Visit, Error> {

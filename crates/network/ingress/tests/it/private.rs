@@ -111,7 +111,7 @@ impl Scene {
         self.set_annotation("first", json!(rules).to_string());
     }
 
-    /// Returns the token of a new credential.
+    /// Returns the token of a new credential. A link has no host name, like those of release 0.1.5.
     fn add_credential(&self, kind: CredentialKind, expires_at: Timestamp) -> String {
         let (mut credential, token) = Credential::generate(&self.proxy.cluster("first"), kind, "a", Timestamp::now());
         credential.expires_at = Some(expires_at);
@@ -132,10 +132,18 @@ impl Scene {
         format!("Cookie: __Host-socialweb-access={}\r\n", self.ticket("first", Audience::Cookie(host), session))
     }
 
-    /// Opens a new share link, and returns the header with its cookie.
-    async fn link_cookie(&self) -> String {
+    /// Returns the request line of a new share link that is made for `host`.
+    fn link_for(&self, host: Option<&str>) -> String {
         let token = self.add_credential(CredentialKind::Link, in_an_hour());
-        cookie_header(&self.request(&format!("GET {LINK_PATH}?token={token}"), "").await)
+        self.edit_rules(|rules| {
+            rules.credentials.last_mut().expect("the link was added").host = host.map(str::to_owned);
+        });
+        format!("GET {LINK_PATH}?token={token}")
+    }
+
+    /// Opens a new share link for `first.test`, and returns the header with its cookie.
+    async fn link_cookie(&self) -> String {
+        cookie_header(&self.request(&self.link_for(Some("first.test")), "").await)
     }
 
     /// Sends a request line and headers to `first.test`, and returns the whole response.

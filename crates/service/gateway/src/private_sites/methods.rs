@@ -52,16 +52,12 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
 
 /// `createAccessCredential`.
 pub(crate) async fn create_credential(Call { caller, input }: Call) -> Result<Value> {
-    #[derive(Deserialize)]
-    struct Link {
-        page: Option<String>,
-    }
     let cluster = named_cluster(&caller, &input).await?;
     check_not_draining(&cluster)?;
-    if let Some(page) = input.parse::<Link>()?.page {
-        destination::check_served(&cluster, &page)?;
-    }
     let mut new: NewCredential = input.parse()?;
+    if let Some(page) = &new.page {
+        destination::check_served(&cluster, page)?;
+    }
     new.created_by = caller.member.as_ref().map(|member| member.account.did.to_string());
     if !cluster.is_private() && cluster.is_running() {
         new.has_private_routes = deploy::has_private_routes(&caller.client_of(&cluster)).await?;

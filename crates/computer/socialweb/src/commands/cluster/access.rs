@@ -11,7 +11,6 @@ use crate::remote::{gateway_nsid, printable};
 use anyhow::{Context, Result, bail, ensure};
 use api::Cluster;
 use api::access::{AccessMode, Credential, CredentialKind};
-use atproto::Url;
 use atproto::xrpc::Call;
 use deploy::access::{Change, CreatedCredential, NewCredential, Summary};
 use serde::{Deserialize, Serialize};
@@ -34,13 +33,12 @@ pub(super) async fn run(backend: &Backend, output: Format, command: AccessComman
         }
         AccessCommand::CreateLink { name, label, url, expires_after } => {
             let cluster = backend.get(&name).await?;
-            let site_url = match url {
-                Some(url) => check_site_url(&cluster, url)?,
+            let page = match url {
+                Some(url) => String::from(url),
                 None => default_site_url(backend, &cluster).await?,
             };
-            let new = new_credential(CredentialKind::Link, label, expires_after);
-            let mut created = operations::create_credential(backend, &cluster, &new).await?;
-            created.url = Some(deploy::access::link_url(&site_url, &created.token)?);
+            let new = NewCredential { page: Some(page), ..new_credential(CredentialKind::Link, label, expires_after) };
+            let created = operations::create_credential(backend, &cluster, &new).await?;
             report_credential(output, &name, &created)
         }
         AccessCommand::CreateSecret { name, label, expires_after } => {
@@ -101,30 +99,11 @@ fn requested_change(mut exempt_paths: Vec<String>, load_balancers: Option<LoadBa
 }
 
 fn new_credential(kind: CredentialKind, name: String, ttl_seconds: Option<u32>) -> NewCredential {
-    NewCredential { kind, name, ttl_seconds, created_by: None, has_private_routes: false }
-}
-
-fn subdomain_url(cluster: &Cluster) -> Result<&str> {
-    cluster.status.ingress_url.as_deref().context(deploy::NO_INGRESS)
-}
-
-/// A link to another host would give that host the token.
-fn check_site_url(cluster: &Cluster, url: Url) -> Result<String> {
-    let subdomain_url: Url = subdomain_url(cluster)?.parse()?;
-    let subdomain = subdomain_url.host_str().unwrap_or_default();
-    let host = url.host_str().unwrap_or_default();
-    let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-    let is_in_subdomain = host == subdomain || host.ends_with(&format!(".{subdomain}"));
-    let is_owned = cluster.own_hosts().any(|owned| owned == host || Some(owned) == wildcard.as_deref());
-    ensure!(
-        matches!(url.scheme(), "http" | "https") && (is_in_subdomain || is_owned),
-        "{url} is not a URL of this cluster; `{PROGRAM} cluster get` shows its host names"
-    );
-    Ok(url.into())
+    NewCredential { kind, name, ttl_seconds, page: None, created_by: None, has_private_routes: false }
 }
 
 async fn default_site_url(backend: &Backend, cluster: &Cluster) -> Result<String> {
-    let subdomain_url = subdomain_url(cluster)?;
+    let subdomain_url = cluster.status.ingress_url.as_deref().context(deploy::NO_INGRESS)?;
     // The apps of a stopped cluster cannot be listed.
     let mut apps =
         list_cluster_apps(backend, cluster.metadata.name.as_deref().unwrap_or_default()).await.unwrap_or_default();
@@ -156,19 +135,33 @@ fn describe(summary: &Summary) -> String {
     lines.push(format!("load balancers:  {}", if is_open { "open" } else { "closed" }));
     lines.extend(summary.exempt_paths.iter().map(|path| format!("exempt path:     {path}")));
     if !summary.credentials.is_empty() {
-        let rows: Vec<Vec<String>> = summary.credentials.iter().map(credential_row).collect();
+        let rows: Vec<Vec<String>> =
+            summary.credentials.iter().map(|credential| credential_row(credential, summary.access)).collect();
         lines.push(String::new());
-        lines.push(table(&["ID", "KIND", "LABEL", "EXPIRES", "AUTHOR"], &rows));
+        lines.push(table(&["ID", "KIND", "LABEL", "OPENS", "EXPIRES", "AUTHOR"], &rows));
     }
     lines.join("\n")
 }
 
-fn credential_row(credential: &Credential) -> Vec<String> {
+/// Describes the private URLs that a credential opens in a cluster with this mode.
+fn opened_urls(kind: CredentialKind, host: Option<&str>, mode: AccessMode) -> String {
+    if kind == CredentialKind::Secret {
+        return "all URLs".to_owned();
+    }
+    match (host, mode) {
+        (Some(host), AccessMode::Public) => host.to_owned(),
+        (Some(host), AccessMode::Private) => format!("{host}, and URLs that are not private by themselves"),
+        (None, _) => "URLs that are not private by themselves".to_owned(),
+    }
+}
+
+fn credential_row(credential: &Credential, mode: AccessMode) -> Vec<String> {
     let kind = if credential.kind == CredentialKind::Link { "link" } else { "secret" };
     vec![
         credential.id.clone(),
         kind.to_owned(),
         credential.name.clone(),
+        opened_urls(credential.kind, credential.host.as_deref(), mode),
         credential.expires_at.map_or_else(|| "never".to_owned(), |time| format!("{time:.0}")),
         credential.created_by.clone().unwrap_or_else(|| "(owner)".to_owned()),
     ]
@@ -199,24 +192,6 @@ async fn policy(backend: &Backend, output: Format, private_previews: Option<bool
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_link_opens_only_a_host_name_of_its_cluster() {
-        let mut cluster = Cluster::default();
-        cluster.status.ingress_url = Some("https://lc-1.apps.test".to_owned());
-        let hosts = (api::ingress::HOSTS_ANNOTATION.to_owned(), "*.shop.test".to_owned());
-        cluster.metadata.annotations = Some([hosts].into());
-        for (url, is_own) in [
-            ("https://lc-1.apps.test/a?b", true),
-            ("https://web.lc-1.apps.test", true),
-            ("https://www.shop.test", true),
-            ("https://xlc-1.apps.test", false),
-            ("https://lc-1.apps.test.other.test", false),
-            ("ftp://lc-1.apps.test", false),
-        ] {
-            assert_eq!(check_site_url(&cluster, url.parse().unwrap()).is_ok(), is_own, "{url}");
-        }
-    }
 
     #[test]
     fn an_empty_path_clears_the_list_and_an_omitted_flag_keeps_it() {

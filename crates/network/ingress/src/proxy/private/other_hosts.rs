@@ -7,6 +7,7 @@ use super::sign_in::{INVALID_CODE, MEMBER_COOKIE_LIFETIME};
 use super::{OwnResponse, Request, cors_response, finish_response, page, redirect};
 use crate::access::{cookies, origins};
 use crate::error::Error;
+use crate::private_routes::Destination;
 use api::access::tickets::{self, Audience, CALLBACK_PATH, Callback, Subject};
 use api::ingress::is_host_pattern;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -38,7 +39,7 @@ impl Request<'_> {
         subject: &Subject,
         set_cookies: &[String],
     ) -> Result<OwnResponse, Error> {
-        let hosts = if origins::is_page_load(self.head) { self.other_hosts().await } else { Vec::new() };
+        let hosts = if origins::is_page_load(self.head) { self.other_hosts(subject).await } else { Vec::new() };
         if hosts.is_empty() {
             return redirect(path, set_cookies);
         }
@@ -58,7 +59,7 @@ impl Request<'_> {
         finish_response(page::render(path, &posts)?, set_cookies)
     }
 
-    async fn other_hosts(&self) -> Vec<String> {
+    async fn other_hosts(&self, subject: &Subject) -> Vec<String> {
         let context = self.context;
         let cluster = &self.site.cluster;
         // The visitor's next request would load the cluster too, and reports these errors.
@@ -68,7 +69,14 @@ impl Request<'_> {
         let mut default_hosts = vec![context.hosts.subdomain_of(cluster)];
         default_hosts.extend(self.site.object.own_hosts().map(str::to_owned));
         let hosts = context.routes.hosts(cluster, default_hosts).await;
-        hosts.into_iter().take(MAX_EXAMINED_HOSTS).filter(|host| self.gets_code(host)).take(MAX_OTHER_HOSTS).collect()
+        let examined = hosts.into_iter().take(MAX_EXAMINED_HOSTS);
+        examined.filter(|host| self.gets_code(host) && self.opens_host(subject, host)).take(MAX_OTHER_HOSTS).collect()
+    }
+
+    /// The cookie of a link that does not open a host name would replace the cookie of a link that does.
+    fn opens_host(&self, subject: &Subject, host: &str) -> bool {
+        self.site.opens_private_routes(subject, host)
+            || self.is_private_only_by_cluster(&Destination::new(&self.site.cluster, host, None))
     }
 
     fn gets_code(&self, host: &str) -> bool {

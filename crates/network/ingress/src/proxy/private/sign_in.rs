@@ -61,7 +61,7 @@ impl Request<'_> {
         self.continue_to(&query.path, &subject, &[cookie]).await
     }
 
-    /// Sends the browser to the gateway, unless it has the cookie of a share link, which must have ended. The
+    /// Sends the browser to the gateway, unless it has the cookie of a share link that has ended. The
     /// path to return to stays in the browser, together with the nonce.
     pub(super) async fn start_sign_in(&self) -> Result<OwnResponse, Error> {
         let access = &self.context.access;
@@ -88,7 +88,8 @@ impl Request<'_> {
         let request = SignInRequest { cluster: cluster.to_string(), name, origin, state, ticket };
         let query = serde_urlencoded::to_string(&request).map_err(|error| Error::Unavailable(error.to_string()))?;
         let url = format!("{url}?{query}");
-        if !self.has_link_cookie() {
+        let has_ended_link = self.has_link_cookie() && self.identify_by_cookie().await?.is_none();
+        if !has_ended_link {
             return redirect(&url, &set_cookies);
         }
         let recipient = Recipient::of(&self.head.uri, &self.head.headers);

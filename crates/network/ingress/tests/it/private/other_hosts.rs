@@ -18,7 +18,7 @@ impl Scene {
 
     /// Returns the request line of a new share link.
     fn link(&self) -> String {
-        format!("GET {LINK_PATH}?token={}", self.add_credential(CredentialKind::Link, in_an_hour()))
+        self.link_for(Some("first.test"))
     }
 }
 

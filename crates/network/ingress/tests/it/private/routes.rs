@@ -89,3 +89,40 @@ async fn a_stream_ends_when_its_credential_does_or_its_route_becomes_private() {
     scene.proxy.client("first").patch::<Ingress>("", "web", &private_patch()).await.unwrap();
     wait_for_close(public).await;
 }
+
+#[tokio::test]
+async fn a_link_opens_the_private_routes_of_its_own_host_only() {
+    let scene = start(LONG_INTERVAL).await;
+    for mode in [AccessMode::Public, AccessMode::Private] {
+        scene.set_mode(mode);
+        for (link_host, host, path, expected) in [
+            (Some("admin.first.test"), "admin.first.test", "/panel", SERVED),
+            (Some("admin.first.test"), "first.test", "/search", UNAUTHORIZED),
+            (Some("first.test"), "admin.first.test", "/panel", UNAUTHORIZED),
+            (Some("first.test"), "api.first.test", "/", SERVED),
+            (None, "api.first.test", "/", SERVED),
+            (None, "admin.first.test", "/panel", UNAUTHORIZED),
+        ] {
+            let cookie = cookie_header(&scene.request_to(host, &scene.link_for(link_host), "").await);
+            let line = format!("GET {path}");
+            let response = scene.request_to(host, &line, &cookie).await;
+            assert!(response.contains(expected), "{mode:?}, {link_host:?} at {host}{path}: {response}");
+            let page = scene.request_to(host, &line, &format!("{cookie}{PAGE_LOAD}")).await;
+            assert_eq!(page.contains("location: https://gateway.example/"), expected == UNAUTHORIZED, "{page}");
+        }
+        let page = scene.request(&scene.link_for(Some("first.test")), PAGE_LOAD).await;
+        assert!(page.contains("set-cookie") && !page.contains("admin.first.test"), "{page}");
+    }
+}
+
+#[tokio::test]
+async fn the_stream_of_a_link_ends_when_another_host_becomes_private_by_itself() {
+    let scene = start(SHORT_INTERVAL).await;
+    scene.set_mode(AccessMode::Private);
+    let cookie = cookie_header(&scene.request(&scene.link_for(Some("admin.first.test")), "").await);
+    let request = format!("GET /websocket HTTP/1.1\r\nHost: first.test\r\n{WEBSOCKET}{cookie}\r\n");
+    let mut socket = scene.proxy.send(&request).await;
+    read_until(&mut socket, "101 Switching").await;
+    scene.proxy.client("first").patch::<Ingress>("", "web", &private_patch()).await.unwrap();
+    wait_for_close(socket).await;
+}

@@ -204,6 +204,8 @@ fn a_further_app_has_a_private_url() -> Result<()> {
     let secret = cli.output(&create_secret)?;
     until("the header secret", WAIT_TIMEOUT, || Ok(search.expect_with_secret(secret.trim(), "served").is_ok()))?;
     ensure!(cli.output(&format!("{server} cluster access create-link shop guest"))?.starts_with(url.trim()));
+    let settings = cli.output(&format!("{server} cluster access get shop"))?;
+    ensure!(settings.contains(&search.host), "{settings}");
 
     deploy("--name web --no-wait")?.ok()?;
     deploy("--name search --no-wait")?.ok()?;

@@ -125,7 +125,7 @@ mod long {
 
             client
                 .run("cluster access create-link shop a --url http://other.test")?
-                .expect_error("not a URL of this")?;
+                .expect_error("must be a URL of this cluster")?;
             let cookie = shop.open_link(token_of(&client.output("cluster access create-link shop review")?)?)?;
             shop.expect(&cookie, 200)?;
             shop.wait_for(&secret_header(&client.output("cluster access token shop")?), 200)?;
