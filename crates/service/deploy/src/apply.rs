@@ -11,7 +11,8 @@ pub(crate) use update::Update;
 
 use crate::cluster_settings::is_preview;
 use crate::objects::{self, Kind, Objects};
-use crate::{Error, NAMESPACE, Settings, claims, name_of, private_urls, text, urls};
+use crate::rollout::list_pods;
+use crate::{Error, NAMESPACE, Settings, claims, container_data, name_of, private_urls, text, urls};
 use api::Cluster;
 use controller_runtime::{Client, ClientError};
 use jiff::Timestamp;
@@ -147,12 +148,10 @@ async fn run(
         urls.extend(update.url().map(|url| (settings.name.clone(), url)));
         other_apps::check_references(client, cluster, settings, &urls).await?;
         update.set_urls(&urls);
-        let mut volume_warning = None;
         if may_hold_data_in_container(&update) {
             let mut repetition = Update::read(Some(client), cluster, &literal, now).await?;
             repetition.set_urls(&urls);
             if keeps_release(&repetition) {
-                volume_warning = missing_volume_warning(&repetition);
                 update = repetition;
             }
         }
@@ -160,6 +159,8 @@ async fn run(
         let unchanged = keeps_release(&update);
         if unchanged {
             update.keep_release();
+        } else if !is_preview {
+            check_container_data(client, cluster, &update).await?;
         }
         let Update { base, desired, .. } = &update;
         let mut deployed = Deployed { unchanged, ..Deployed::new(cluster, settings, desired.clone()) };
@@ -172,7 +173,6 @@ async fn run(
         }
         deployed.notes.clone_from(notes.get_or_init(|| describe_volumes(&update)));
         deployed.warnings.extend(preview_warning);
-        deployed.warnings.extend(volume_warning);
         if !dry_run {
             // After a conflict, the Secret may already have its new values.
             let changed = changed_secrets.get_or_init(|| objects::changed_secrets(settings, &base.objects, desired));
@@ -184,19 +184,40 @@ async fn run(
     .await
 }
 
-/// Checks the mounts that the run adds for its image, and that the user has not named.
+/// Returns the paths of the mounts that the run adds for its image, and that the user has not named.
+fn unnamed_mounts(update: &Update<'_>) -> Vec<String> {
+    let before = &update.before(Kind::Deployment)["spec"]["template"]["spec"];
+    let named = update.settings.volumes.iter().map(|volume| volume.mount_path());
+    let known: Vec<&str> = objects::persistent_mounts(before).map(|(path, _)| path).chain(named).collect();
+    let mounted = objects::persistent_mounts(&update.template()["spec"]).map(|(path, _)| path);
+    mounted.filter(|path| !known.contains(path)).map(str::to_owned).collect()
+}
+
 fn check_image_volumes(update: &Update<'_>) -> Result<(), Error> {
     let settings = update.settings;
     let Some(working) = update.history().and_then(|history| history.last_working()) else { return Ok(()) };
-    let before = &update.before(Kind::Deployment)["spec"]["template"]["spec"];
-    let named = settings.volumes.iter().map(|volume| volume.mount_path());
-    let known: Vec<&str> = objects::persistent_mounts(before).map(|(path, _)| path).chain(named).collect();
-    let mounted = objects::persistent_mounts(&update.template()["spec"]).map(|(path, _)| path);
     let report = Report {
-        missing: mounted.filter(|path| !known.contains(path)).map(str::to_owned).collect(),
+        missing: unnamed_mounts(update),
         declared: normalized(settings.image_defaults.iter().flat_map(|image| &image.volumes).map(String::as_str)),
     };
     objects::check_moved_volumes(&settings.name, &working.template, update.template(), &report)
+}
+
+/// The controller repeats this check for the volumes that a node reports. An old node reports none, so an app that may be a
+/// database is refused here even if the volumes of its image are unknown.
+async fn check_container_data(client: &Client, cluster: &Cluster, update: &Update<'_>) -> Result<(), Error> {
+    if update.history().is_none() {
+        return Ok(());
+    }
+    let paths = unnamed_mounts(update);
+    let may_have_unknown_volumes = update.settings.image_defaults.is_none()
+        && may_hold_data_in_container(update)
+        && !objects::has_claims(&update.template()["spec"]);
+    if paths.is_empty() && !may_have_unknown_volumes {
+        return Ok(());
+    }
+    let pods = list_pods(client, &update.settings.name).await?;
+    container_data::check(cluster, update.after(Kind::Deployment), &pods, &paths)
 }
 
 /// Names the volumes that the run expands, and those that it takes over from a deleted app.
@@ -234,17 +255,6 @@ fn may_hold_data_in_container(update: &Update<'_>) -> bool {
     let before = &update.before(Kind::Deployment)["spec"]["template"];
     let removes_volume = update.settings.unset.iter().any(|item| item.starts_with('/'));
     !objects::has_url(before) && objects::annotation(before, REQUIRE_ANNOTATION).is_empty() && !removes_volume
-}
-
-fn missing_volume_warning(update: &Update<'_>) -> Option<String> {
-    let needs_none = update.settings.image_defaults.as_ref().is_some_and(|image| image.volumes.is_empty());
-    if needs_none || objects::has_claims(&update.template()["spec"]) {
-        return None;
-    }
-    Some(format!(
-        "{} has no volume yet; its next change restarts it with one for each VOLUME of its image, so save its data first",
-        update.settings.name
-    ))
 }
 
 pub(crate) async fn read(client: &Client, settings: &Settings) -> Result<Objects, ClientError> {

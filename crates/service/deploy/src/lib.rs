@@ -11,6 +11,7 @@ mod certificates;
 mod claims;
 mod cluster_settings;
 pub mod command;
+mod container_data;
 mod container_settings;
 pub mod controller;
 mod crashes;

@@ -4,7 +4,7 @@ use super::{Pass, is_refusal};
 use crate::objects::{self, Kind, deployed_at, template_deployed_at};
 use crate::releases::{Findings, SUBMISSION_ANNOTATION, Submission, pause};
 use crate::rollout::is_active;
-use crate::{Error, NAMESPACE, Outcome, Step, claims, command};
+use crate::{Error, NAMESPACE, Outcome, Step, claims, command, container_data};
 use node_api::image_volumes::Report;
 use serde_json::{Value, json};
 
@@ -39,6 +39,9 @@ impl Pass<'_> {
         if let Some(working) = self.history.last_working()
             && let Err(error) = objects::check_moved_volumes(self.name, &working.template, template, report)
         {
+            return Ok(Some(error.to_string()));
+        }
+        if let Err(error) = container_data::check(self.cluster, self.deployment, self.pods, &report.missing) {
             return Ok(Some(error.to_string()));
         }
         let cause = match self.mount(&report.missing).await {

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use api::volumes::GROW_ANNOTATION;
 use e2e::gateway::string;
 use e2e::ingress::LISTEN_FLAG;
-use e2e::{Artifacts, Cli, IMAGE, Mode, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Cli, IMAGE, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use node_api::image_volumes::REQUIRE_ANNOTATION;
 use serde_json::json;
 
@@ -161,23 +161,59 @@ fn a_release_fails_if_a_volume_of_its_image_is_refused() -> Result<()> {
     fixture.gateway.env.teardown()
 }
 
-#[test]
-fn a_repeated_run_does_not_restart_a_database_whose_data_has_no_claim_yet() -> Result<()> {
-    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
-    let cli = &fixture.cli;
-    let deploy = |flags: &str| deploy_script(cli, &format!("registry.test/db:1 --no-url {flags}"), "sleep infinity");
-    deploy("--from registry")?.ok()?;
-    // Earlier releases have made templates without this annotation.
+/// Gives the app `db` a Pod as earlier releases have made it, and its image a `VOLUME`. Returns the name of that Pod.
+fn run_without_image_volumes(fixture: &Fixture, kubectl: &Kubectl) -> Result<Vec<String>> {
     let patch = json!({"spec": {"template": {"metadata": {"annotations": {REQUIRE_ANNOTATION: null}}}}});
-    cli.kubectl("kubeconfig", "db")?.run_ok(&["patch", "deployment/db", "-p", &patch.to_string()])?;
+    kubectl.run_ok(&["patch", "deployment/db", "-p", &patch.to_string()])?;
     until("the edit's outcome", WAIT_TIMEOUT, || {
-        let release = cli.json("app get db")?["releases"][0].take();
-        Ok(release["revision"] == 2 && release["outcome"] == "Worked")
+        let release = fixture.cli.json("app get db")?["releases"][0].take();
+        Ok(release["revision"] == 2 && release["outcome"] == "Worked" && kubectl.names(&["pods"])?.len() == 1)
     })?;
     fixture.gateway.env.simulator()?.declare_volume("registry.test/db:1", "/data");
+    // A container counts only if it has started in an earlier second than the next run.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    kubectl.names(&["pods"])
+}
+
+#[test]
+fn a_database_whose_data_has_no_claim_yet_restarts_only_with_a_named_volume() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    let script = "trap exit TERM; sleep infinity & wait";
+    let deploy = |flags: &str| deploy_script(cli, &format!("registry.test/db:1 --no-url {flags}"), script);
+    deploy("--from registry")?.ok()?;
+    let kubectl = cli.kubectl("kubeconfig", "db")?;
+    let pods = run_without_image_volumes(&fixture, &kubectl)?;
     let run = deploy("--from registry")?;
-    ensure!(run.errors.contains("is not restarted") && run.errors.contains("db has no volume yet"), "{run:?}");
-    deploy("--from registry --env A=1")?.ok()?;
+    ensure!(run.errors.contains("is not restarted"), "{run:?}");
+    deploy("--from registry --env A=1")?.expect_error("db has no volume for a VOLUME of its image")?;
+    let input = json!({"image": "registry.test/db:1", "env": {"A": "1"}, "imageDefaults": {"volumes": ["/data"]}});
+    let refused = fixture.gateway.try_call(&fixture.gateway.sign_in("first.test")?, "deployImage", &input)?;
+    ensure!(String::from_utf8_lossy(&refused.body).contains("db has no volume for /data"));
+    assert_eq!(cli.json("app get db")?["releases"][0]["revision"], 2);
+    assert_eq!(kubectl.names(&["pods"])?, pods);
+
+    deploy("--from registry --env A=1 --volume /data")?.ok()?;
+    string(&cli.json("app get db")?["volumes"]["/data"])?;
+    cli.output("cluster delete db")?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn a_volume_that_a_node_reports_does_not_replace_the_data_in_a_running_container() -> Result<()> {
+    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+    let cli = &fixture.cli;
+    let script = "trap exit TERM; mkdir /www; echo old > /www/index.html; httpd -f -p 80 -h /www & wait";
+    deploy_script(cli, "registry.test/db:1 --from registry --port 80", script)?.ok()?;
+    let kubectl = cli.kubectl("kubeconfig", "db")?;
+    let pods = run_without_image_volumes(&fixture, &kubectl)?;
+    let update = "deploy registry.test/db:1 --from registry";
+    cli.run(update)?.expect_error("db has no volume for /data")?;
+    until("the end of the refused Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])? == pods))?;
+
+    // A cluster that sleeps has no container.
+    cli.output("cluster sleep db")?;
+    cli.output(update)?;
     string(&cli.json("app get db")?["volumes"]["/data"])?;
     cli.output("cluster delete db")?;
     fixture.gateway.env.teardown()
