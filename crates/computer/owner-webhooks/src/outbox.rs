@@ -19,6 +19,7 @@ const MAX_PENDING: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Crash,
+    EarlyPurge,
     FullVolume,
     Limit,
     SignIn,
@@ -73,6 +74,15 @@ impl Notification {
             "cluster": cluster, "namespace": namespace, "claim": claim, "used": used_bytes, "limit": capacity_bytes,
         });
         Self::new(Kind::FullVolume, "volumeFull", &text, details).about((cluster, namespace, claim, capacity_bytes))
+    }
+
+    /// Reports that a deleted cluster was purged before its time.
+    pub fn early_purge(cluster: &str, deleted_at: Timestamp) -> Self {
+        let text = format!(
+            "the deleted cluster {cluster} was purged early for lack of disk space; only a backup can restore it now"
+        );
+        let details = json!({"cluster": cluster, "deletedAt": format!("{deleted_at:.0}")});
+        Self::new(Kind::EarlyPurge, "clusterPurged", &text, details).about((cluster, deleted_at))
     }
 
     /// Reports that a monthly limit has entered the state `Warning` or `Exhausted`.

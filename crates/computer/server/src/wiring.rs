@@ -269,7 +269,14 @@ impl Core {
             sweep_interval: config.sweep_interval,
             is_drill,
         };
-        owner_webhooks::start(dependencies, informers, tasks)
+        let webhooks = owner_webhooks::start(dependencies, informers, tasks);
+        let weak_webhooks = Arc::downgrade(&webhooks);
+        self.transfers.on_early_purge(move |account, purge| {
+            if let Some(webhooks) = weak_webhooks.upgrade() {
+                webhooks.notify(account, owner_webhooks::Notification::early_purge(&purge.name, purge.deleted_at));
+            }
+        });
+        webhooks
     }
 
     /// Loads the disks and the contracts of the shards that `shards` adds. It must precede their reconciles, which would

@@ -6,10 +6,12 @@
 //! secrets stay as protected as in the store, also across a rotation of its keys. No backup has these directories.
 
 mod content;
+mod early_purges;
 mod revocations;
 mod sweep;
 
 pub(crate) use content::Content;
+pub use early_purges::EarlyPurge;
 pub(crate) use revocations::Revocations;
 pub(crate) use sweep::reserve_bytes;
 
@@ -22,6 +24,7 @@ use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use gateway::{CliHint as _, ClusterBackup};
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 use runtime::BoxError;
 use server_base::vault_errors::redacted_api_error;
 use std::cmp::Reverse;
@@ -50,6 +53,9 @@ pub struct KeptClusters {
     writes: Arc<Semaphore>,
     /// Wakes the sweep.
     added: Arc<Notify>,
+    /// Held while clusters are purged for space, so that two callers do not both free the same shortfall.
+    making_room: Arc<tokio::sync::Mutex<()>>,
+    listener: Arc<Mutex<Option<early_purges::Listener>>>,
 }
 
 /// A deleted cluster that can be restored.
@@ -65,7 +71,14 @@ impl KeptClusters {
     /// Creates the handle, without I/O.
     pub fn new(state_dir: &Path, vault: Arc<dyn Vault>) -> Self {
         let writes = Arc::new(Semaphore::new(MAX_CONCURRENT_WRITES));
-        Self { directories: DeletedClusters::new(state_dir), vault, writes, added: Arc::default() }
+        Self {
+            directories: DeletedClusters::new(state_dir),
+            vault,
+            writes,
+            added: Arc::default(),
+            making_room: Arc::default(),
+            listener: Arc::default(),
+        }
     }
 
     /// Erases the deleted clusters of an account that is being deleted.
@@ -73,6 +86,7 @@ impl KeptClusters {
         for files in self.directories_of(Some(account)).await? {
             self.purge(&files).await?;
         }
+        self.vault.delete(&early_purges::path(account), Expected::Any).await.map_err(vault_error)?;
         let directories = self.directories.clone();
         let account = account.to_owned();
         blocking(move || directories.remove_owner(&account)).await

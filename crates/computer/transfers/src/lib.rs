@@ -31,7 +31,7 @@ mod unused_images;
 mod volume_copier;
 
 pub use attachments::NodeDisks;
-pub use deleted::KeptClusters;
+pub use deleted::{EarlyPurge, KeptClusters};
 
 use crate::backups::{BackupConfig, Backups, DeletionSaver, LastMomentSaver, ReplacementGuard};
 use api::Cluster;

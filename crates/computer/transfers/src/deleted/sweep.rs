@@ -9,6 +9,8 @@ use crate::restore::Selection;
 use apimachinery::status::ApiError;
 use runtime::TaskSet;
 use std::cmp::Reverse;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 use stored_files::ClustersDirectory;
 use stored_files::deleted::DeletedFiles;
@@ -32,9 +34,29 @@ fn is_expired(age: Duration) -> bool {
     age >= RETENTION + AGE_INTERVAL
 }
 
-/// The age comes first, because the wall clock may have been wrong at a deletion.
-fn oldest(kept: Vec<KeptCluster>) -> Option<KeptCluster> {
-    kept.into_iter().max_by_key(|cluster| (cluster.age, Reverse(cluster.record.deleted_at)))
+/// Returns the space that the purge of a cluster's volumes frees. During its deletion or its restore, they have a second link.
+/// This function blocks.
+fn reclaimable_bytes(cluster: &KeptCluster) -> u64 {
+    let volumes = cluster.record.volumes.iter().filter_map(|name| fs::metadata(cluster.files.path(name)).ok());
+    volumes.filter(|volume| volume.nlink() == 1).map(|volume| volume.blocks() * 512).sum()
+}
+
+/// Selects the oldest clusters whose purge restores the reserve or, if all of them cannot, the minimum that other work needs.
+/// Selects none if that is out of reach too. Each cluster comes with its [`reclaimable_bytes`].
+fn select_for_purge(mut kept: Vec<(KeptCluster, u64)>, mut free_bytes: u64, total_bytes: u64) -> Vec<KeptCluster> {
+    let attainable_bytes = free_bytes + kept.iter().map(|(_, bytes)| bytes).sum::<u64>();
+    let targets = [reserve_bytes(total_bytes), MIN_RESERVE_BYTES];
+    let Some(target_bytes) = targets.into_iter().find(|bytes| *bytes <= attainable_bytes) else { return Vec::new() };
+    // The age comes first, because the wall clock may have been wrong at a deletion.
+    kept.sort_by_key(|(cluster, _)| (Reverse(cluster.age), cluster.record.deleted_at));
+    let mut selected = Vec::new();
+    for (cluster, bytes) in kept {
+        if bytes > 0 && free_bytes < target_bytes {
+            free_bytes += bytes;
+            selected.push(cluster);
+        }
+    }
+    selected
 }
 
 impl Transfers {
@@ -56,11 +78,11 @@ impl Transfers {
         loop {
             if has_clusters {
                 tokio::time::sleep(SPACE_INTERVAL).await;
-                // The next sweep finds out whether any is left.
-                has_clusters = self.make_room().await.unwrap_or_else(|error| {
+                if let Err(error) = self.make_room().await {
                     tracing::warn!(%error, "cannot purge a deleted cluster to free space");
-                    false
-                });
+                    // The next sweep finds out whether any is left.
+                    has_clusters = false;
+                }
                 if aged_at.elapsed() >= AGE_INTERVAL {
                     has_clusters = self.sweep(AGE_INTERVAL).await;
                     aged_at = Instant::now();
@@ -120,21 +142,35 @@ impl Transfers {
         Ok(has_returned && with_files(files, move |files| files.shares_volumes(&record)).await?)
     }
 
+    /// Returns the free and the total bytes of the disk.
+    async fn disk_space(&self) -> Result<(u64, u64), ApiError> {
+        let directory = ClustersDirectory::new(&self.disk.state_dir).path().to_owned();
+        blocking(move || backup::file_system_space(&directory)).await
+    }
+
     /// Whether the disk has enough free space for the deleted clusters to stay.
     pub(super) async fn has_room(&self) -> Result<bool, ApiError> {
-        let directory = ClustersDirectory::new(&self.disk.state_dir).path().to_owned();
-        let (free_bytes, total_bytes) = blocking(move || backup::file_system_space(&directory)).await?;
+        let (free_bytes, total_bytes) = self.disk_space().await?;
         Ok(free_bytes >= reserve_bytes(total_bytes))
     }
 
-    /// Purges the oldest deleted clusters while the disk is short of space. Returns false if it still is.
+    /// Purges the oldest deleted clusters if the disk is short of space, and that helps. Returns false if it still is.
     pub(super) async fn make_room(&self) -> Result<bool, ApiError> {
-        while !self.has_room().await? {
-            let Some(KeptCluster { files, .. }) = oldest(self.kept.list(ALL).await?) else { return Ok(false) };
-            tracing::warn!(id = files.id, "purging a deleted cluster early, because the disk is nearly full");
-            self.kept.purge(&files).await?;
+        let _guard = self.kept.making_room.lock().await;
+        if self.has_room().await? {
+            return Ok(true);
         }
-        Ok(true)
+        let kept = self.kept.list(ALL).await?;
+        let with_size = |cluster: KeptCluster| {
+            let bytes = reclaimable_bytes(&cluster);
+            (cluster, bytes)
+        };
+        let kept: Vec<(KeptCluster, u64)> = blocking(move || Ok(kept.into_iter().map(with_size).collect())).await?;
+        let (free_bytes, total_bytes) = self.disk_space().await?;
+        for cluster in select_for_purge(kept, free_bytes, total_bytes) {
+            self.kept.purge_early(cluster).await?;
+        }
+        self.has_room().await
     }
 }
 
@@ -144,17 +180,33 @@ mod tests {
     use jiff::Timestamp;
     use stored_files::deleted::{DeletedClusters, Record};
 
-    #[test]
-    fn the_oldest_cluster_is_found_whatever_the_wall_clock_was() {
-        let kept = |name: &str, second, age_seconds| {
+    /// Returns the names of the clusters that give way on a disk whose reserve is 1,024 MiB.
+    fn purged_names(free_mib: u64, sizes_mib: [u64; 3]) -> Vec<String> {
+        let clusters = [("first", 2000, 600), ("second", 2001, 600), ("clock-behind", 1, 0)];
+        let mut kept = Vec::new();
+        for ((name, second, age_seconds), size_mib) in clusters.into_iter().zip(sizes_mib).rev() {
             let deleted_at = Timestamp::from_second(second).unwrap();
-            KeptCluster {
+            let cluster = KeptCluster {
                 files: DeletedClusters::new("/state".as_ref()).of_deletion("root", name, deleted_at),
                 record: Record { workspace: "root".into(), name: name.into(), deleted_at, volumes: Vec::new() },
                 age: Duration::from_secs(age_seconds),
-            }
-        };
-        let clusters = vec![kept("clock-behind", 1, 0), kept("second", 2001, 600), kept("first", 2000, 600)];
-        assert_eq!(oldest(clusters).unwrap().record.name, "first");
+            };
+            kept.push((cluster, size_mib << 20));
+        }
+        select_for_purge(kept, free_mib << 20, 100 << 30).into_iter().map(|cluster| cluster.record.name).collect()
+    }
+
+    #[test]
+    fn only_as_many_clusters_as_needed_are_purged_oldest_first_whatever_the_wall_clock_was() {
+        assert_eq!(purged_names(1000, [100, 100, 100]), ["first"]);
+        assert_eq!(purged_names(900, [100, 100, 100]), ["first", "second"]);
+        assert_eq!(purged_names(100, [100, 100, 100]), ["first", "second"], "these let other work continue");
+    }
+
+    #[test]
+    fn no_cluster_is_purged_if_that_cannot_help() {
+        assert_eq!(purged_names(1000, [0, 100, 100]), ["second"]);
+        assert!(purged_names(500, [100, 100, 100]).is_empty());
+        assert!(purged_names(0, [10, 10, 10]).is_empty());
     }
 }

@@ -62,7 +62,10 @@ impl Transfers {
             && self.repository.is_none()
             && let Some(name) = selection.name
         {
-            let cause = format!("this server keeps no deleted cluster {name:?}, and has no scheduled backups");
+            let cause = match self.kept.describe_early_purge(selection).await? {
+                Some(purge) => format!("{purge}, and this server has no scheduled backups"),
+                None => format!("this server keeps no deleted cluster {name:?}, and has no scheduled backups"),
+            };
             return Err(backups_disabled(&cause));
         }
         if listed.is_empty() || self.repository.is_some() {

@@ -237,6 +237,7 @@ fn the_oldest_deleted_cluster_gives_way_when_the_disk_is_short() -> Result<()> {
 
     disk.fill(240)?;
     until("the purge", WAIT_TIMEOUT, || Ok(kept_names(&env)? == ["newer"]))?;
+    expect_error(env.run(&["cluster", "restore", "older", "--in-place"]), "for lack of disk space")?;
     expect_error(env.run(&["cluster", "restore", "newer", "--as=copy"]), "a restore in place needs none")?;
     env.run(&["cluster", "restore", "newer", "--in-place"])?;
 

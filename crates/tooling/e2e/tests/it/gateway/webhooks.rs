@@ -162,6 +162,36 @@ fn an_owner_hears_of_a_volume_that_is_full_at_the_limit_of_the_account() -> Resu
     fixture.gateway.env.teardown()
 }
 
+#[test]
+fn an_owner_hears_of_a_deleted_cluster_that_is_purged_for_lack_of_space() -> Result<()> {
+    if !crate::confinement::is_root() {
+        test_support::skip!("needs root, because it mounts a small file system");
+    }
+    // Declared first, so that the server stops before the disk is unmounted.
+    let disk;
+    let receiver = Receiver::start()?;
+    let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
+    let cli = &fixture.cli;
+    let clusters = fixture.gateway.env.directory().join("state/clusters");
+    std::fs::create_dir_all(&clusters)?;
+    disk = crate::volumes::SmallDisk::mount_at(clusters.clone(), 400)?;
+    cli.output(&format!("webhook set {}", receiver.url("first")))?;
+    cli.output("cluster create shop")?;
+    let kubectl = cli.kubectl("shop.kubeconfig", "shop")?;
+    kubectl.apply(&crate::volumes::claim("data", "64Mi").to_string())?;
+    kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+    let logical_cluster = e2e::gateway::string(&cli.json("cluster get shop")?["status"]["logicalCluster"])?;
+    let volume = e2e::gateway::string(&kubectl.get("pvc/data")?["spec"]["volumeName"])?;
+    let image = clusters.join(format!("{logical_cluster}/volumes/{volume}.img"));
+    until("the volume's image", WAIT_TIMEOUT, || Ok(image.exists()))?;
+    std::fs::write(image, vec![1; 64 << 20])?;
+    cli.output("cluster delete shop")?;
+
+    disk.fill(240)?;
+    assert_eq!(receiver.wait_for("first", "clusterPurged", 1)?["cluster"], "shop");
+    fixture.gateway.env.teardown()
+}
+
 mod long {
     use super::*;
 
