@@ -74,7 +74,7 @@ export function createShareLinksCard({ lifetime, name, cluster }: TabContext, se
     suggestApps().catch(() => undefined);
     openDialog({
       title: "Create a share link",
-      description: "Its holder can visit all URLs of the cluster without a sign-in.",
+      description: "Its holder needs no sign-in for this page's host name, or for URLs that only the cluster keeps private.",
       fields: () => (
         <>
           <CredentialFields form={form} expiries={LINK_EXPIRIES} />
