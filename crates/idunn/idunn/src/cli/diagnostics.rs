@@ -287,12 +287,15 @@ pub(super) fn snapshot_space_warning(ctx: &Context, state: &TargetState) -> Opti
     let built = ctx.release_store.get(&state.target, &state.current?.release.id).ok()?;
     let plan = &built.plan;
     let snapshots = Snapshots::of(plan.binding());
-    let is_required =
-        plan.recipe().needs_write_lease() && plan.binding().snapshot_policy(plan.recipe()) == SnapshotPolicy::Required;
-    if !is_required || snapshots.uses_reflinks().ok()? {
+    let copies = match plan.binding().snapshot_policy(plan.recipe()) {
+        SnapshotPolicy::Off | SnapshotPolicy::IfPossible => return None,
+        SnapshotPolicy::UnlessRecovering => 1,
+        SnapshotPolicy::Required => 1 + u64::from(supervisor::has_trial_run(plan)),
+    };
+    if !plan.recipe().needs_write_lease() || snapshots.uses_reflinks().ok()? {
         return None;
     }
-    let space = snapshots.space(1 + u64::from(supervisor::has_trial_run(plan)), &[]).ok()?;
+    let space = snapshots.space(copies, &[]).ok()?;
     (!space.is_enough()).then(|| format!("the next deployment of {} will fail: {space}", state.target))
 }
 

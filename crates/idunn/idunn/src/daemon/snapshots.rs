@@ -15,7 +15,7 @@ use crate::workload::Observed;
 use crate::workload::supervisor::StateCopy;
 use idunn_promotion::handover::{Action, Handover, Snapshot};
 use idunn_promotion::restore::Purpose;
-use idunn_promotion::{Operation, Phase, TargetState, Transaction};
+use idunn_promotion::{Condition, Operation, Phase, TargetState, Transaction};
 use idunn_runtime::{Digest, Name};
 use std::io;
 use std::path::PathBuf;
@@ -34,6 +34,8 @@ pub(super) struct Snapshotter {
     copy: Option<BackgroundCopy>,
     /// The mirror of a finished copy, which knows the files that the last pass can skip.
     finished: Option<(Digest, Mirror)>,
+    /// The last deployment during which the service was down. The state no longer shows that once it has taken over.
+    recovery: Option<Name>,
     is_tidy: bool,
 }
 
@@ -66,6 +68,10 @@ impl Snapshotter {
         if let Some(tx) = deployment
             && daemon.takes_snapshot(state, tx)?
         {
+            if needs_recovery(state) {
+                self.recovery = Some(tx.id.clone());
+            }
+            let is_required = daemon.requires_snapshot(state, tx, self.recovery.as_ref() == Some(&tx.id))?;
             let own_point = point.as_ref().filter(|point| point.deployment == tx.id);
             handover.snapshot = match StateCopy::read(&daemon.options.paths.instance(&state.target, &tx.instance))? {
                 _ if self.copy.is_some() => Snapshot::Copying,
@@ -73,7 +79,7 @@ impl Snapshotter {
                 Some(_) if own_point.is_some_and(|point| point.state_is_ready) => Snapshot::Done,
                 Some(StateCopy::Failed(reason)) if records.request(&tx.id)?.is_some() => Snapshot::Failed(reason),
                 Some(StateCopy::Failed(reason)) if daemon.initial_dump(state)?.is_some() => Snapshot::Failed(reason),
-                Some(StateCopy::Failed(reason)) if daemon.requires_snapshot(state, tx)? => Snapshot::Failed(format!(
+                Some(StateCopy::Failed(reason)) if is_required => Snapshot::Failed(format!(
                     "no snapshot was taken: {reason}; fix that, set another `backup.directory`, or set \
                      `backup.before_deployment = false` to deploy without one"
                 )),
@@ -144,6 +150,13 @@ impl Snapshotter {
             }
         });
     }
+}
+
+/// Returns whether the service is stopped, has never been deployed, or is failing.
+fn needs_recovery(state: &TargetState) -> bool {
+    let mut conditions = state.incidents.iter().map(|incident| &incident.condition);
+    let is_failing = conditions.any(|condition| matches!(condition, Condition::CrashLoop | Condition::Unresponsive));
+    state.serving().is_none() || state.restart.is_some() || is_failing
 }
 
 fn start_copy(
@@ -224,11 +237,15 @@ impl Daemon {
 
     /// Returns whether a deployment fails without its snapshot. A restart and a rollback never do: they run a release
     /// that has served, with the binding that it was built with, so the operator could not opt out.
-    fn requires_snapshot(&self, state: &TargetState, tx: &Transaction) -> Result<bool, BoxError> {
+    fn requires_snapshot(&self, state: &TargetState, tx: &Transaction, is_recovery: bool) -> Result<bool, BoxError> {
         let built = self.release_of(state, &tx.instance)?;
         let is_current = state.current.is_some_and(|current| current.release.id == built.release);
-        let policy = built.plan.binding().snapshot_policy(built.plan.recipe());
-        Ok(policy == SnapshotPolicy::Required && !is_current && tx.kind != Operation::Rollback)
+        let is_required = match built.plan.binding().snapshot_policy(built.plan.recipe()) {
+            SnapshotPolicy::Off | SnapshotPolicy::IfPossible => false,
+            SnapshotPolicy::UnlessRecovering => !is_recovery,
+            SnapshotPolicy::Required => true,
+        };
+        Ok(is_required && !is_current && tx.kind != Operation::Rollback)
     }
 
     /// Stops the processes of a `[service]` before writes are undone. They read the state without the lease, and would
@@ -310,7 +327,7 @@ impl Daemon {
             restored: request.as_ref().and_then(Request::restored_files),
             in_use,
             // A restart or a rollback continues without a snapshot, and must not delete the one from before a migration.
-            may_reclaim: request.is_some() || self.requires_snapshot(state, tx)?,
+            may_reclaim: request.is_some() || self.requires_snapshot(state, tx, needs_recovery(state))?,
         })
     }
 

@@ -278,6 +278,20 @@ mod long {
     }
 
     #[test]
+    fn a_service_with_backups_needs_a_snapshot_for_a_new_release_unless_it_is_down() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.edit(BINDING, SNAPSHOT_SETTING, "backup.schedule = '@yearly'");
+        env.append("srv/app/state.snapshots", "in the way");
+        env.deploy_app();
+        env.commit_notes("two");
+        env.assert_fails_with(&["up", "app"], "no snapshot was taken");
+        assert_eq!(env.write(), "1");
+        env.run_ok(&["down", "app"]);
+        assert!(env.deploy_app().contains("was deployed without a snapshot"));
+        env.assert_succeeds_with(&["rollback", "app"], "was deployed without a snapshot");
+    }
+
+    #[test]
     fn a_deployment_continues_with_a_warning_if_its_snapshot_is_optional() {
         let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
         env.edit(BINDING, SNAPSHOT_SETTING, "");

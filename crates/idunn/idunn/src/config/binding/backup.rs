@@ -13,8 +13,8 @@ use std::path::PathBuf;
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Backup {
     /// Whether a deployment copies the state, for its trial run and to undo a failed start. If absent, it is true for a
-    /// recipe with `before_release` or a database dump. Other recipes then get a snapshot if possible, and a trial run on
-    /// empty state.
+    /// recipe with `before_release` or a database dump. Other recipes then get a trial run on empty state, and a
+    /// snapshot, which a running service with backups requires.
     before_deployment: Option<bool>,
     /// The times of automatic backups. There are none if absent.
     pub(crate) schedule: Option<ScheduleText>,
@@ -57,6 +57,9 @@ pub(crate) enum SnapshotPolicy {
     /// They continue without one if it fails, and their trial run has empty state. A recipe and a binding that predate
     /// snapshots therefore need no more disk space, and their trial run acts on no real data.
     IfPossible,
+    /// Like [`Self::IfPossible`], but a new release does not replace a running service without one, because it may
+    /// migrate the state when it starts.
+    UnlessRecovering,
     /// A new release is not deployed without one, and the trial run has a copy of the state.
     Required,
 }
@@ -64,12 +67,16 @@ pub(crate) enum SnapshotPolicy {
 impl Binding {
     /// Returns how deployments of `recipe` use snapshots.
     pub(crate) fn snapshot_policy(&self, recipe: &Recipe) -> SnapshotPolicy {
-        match self.backup.before_deployment {
+        let backup = &self.backup;
+        let has_backups = backup.schedule.is_some() || backup.directory.is_some() || !backup.command.is_empty();
+        match backup.before_deployment {
             Some(false) => SnapshotPolicy::Off,
-            None if !recipe.has_step_before_release() && recipe.database_commands().is_none() => {
-                SnapshotPolicy::IfPossible
+            Some(true) => SnapshotPolicy::Required,
+            None if recipe.has_step_before_release() || recipe.database_commands().is_some() => {
+                SnapshotPolicy::Required
             }
-            _ => SnapshotPolicy::Required,
+            None if has_backups => SnapshotPolicy::UnlessRecovering,
+            None => SnapshotPolicy::IfPossible,
         }
     }
 
