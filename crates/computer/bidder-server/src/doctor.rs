@@ -15,6 +15,7 @@ pub async fn check_offline(config: &Config) -> Vec<Finding> {
 /// Returns the checks of a running bidder.
 pub(crate) fn checks(config: &Config, bidder: &Bidder) -> Checks {
     let checks = server_checks(config);
+    checks.register_encryption(&config.state_dir, config.key_file.as_deref());
     let status = bidder.watch_status();
     checks.register("offering", move || std::future::ready(vec![judge_offering(&status.borrow())]));
     checks

@@ -34,7 +34,7 @@ impl Phase {
             | "certificates" | "cloud" | "controllers" | "disk" | "dns" | "files" | "host" | "issuers"
             | "link-discovery" | "market-relay" | "nfs" | "notifications" | "oauth" | "oauth-settings" | "ports"
             | "relay-urls" | "replica" | "stun-server" => Some(Self::Process),
-            "failover" | "load" | "operations" | "recovery-key" => Some(Self::Process),
+            "encryption" | "failover" | "load" | "operations" | "recovery-key" => Some(Self::Process),
             "bidders" | "link port" | "replica links" | "suspended-nodes" | "tenant-domains" => Some(Self::Controllers),
             "relay announcements" | "volumes" => Some(Self::Controllers),
             "relays" | "server links" => Some(Self::Leader),

@@ -23,6 +23,7 @@ pub async fn check_offline(config: &Config) -> Vec<Finding> {
 /// Returns the checks of a running requester.
 pub(super) fn checks(config: &Config, resolver: Resolver, account: Account, component: ComponentHandle) -> Checks {
     let checks = server_checks(config, resolver);
+    checks.register_encryption(&config.state_dir, config.key_file.as_deref());
     checks.register_with(SIGN_IN_CHECK, account, |account| async move { vec![check_sign_in(&account).await] });
     checks.register(RENTING_CHECK, move || std::future::ready(vec![check_renting(&component)]));
     checks

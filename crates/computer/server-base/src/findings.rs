@@ -1,5 +1,6 @@
 //! The findings of `doctor`, and the registry of the checks that the running components contribute.
 
+mod encryption;
 pub mod periodic;
 pub mod probe;
 mod route;

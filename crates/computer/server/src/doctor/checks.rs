@@ -135,6 +135,9 @@ pub(crate) fn start(core: &Core, tasks: &mut TaskSet) {
     let Core { config, checks, api, .. } = core;
     warn_about_settings(config);
     add_offline(checks, config);
+    if config.storage.url.is_none() {
+        checks.register_encryption(&config.state_dir, config.storage.key_file.as_deref());
+    }
     let (ports_config, api_port, api_ca) = (config.clone(), api.address.port(), api.server.key_updates().ca_bundle());
     let stable_ports = core.ports.stable.clone();
     checks.register("ports", move || {
