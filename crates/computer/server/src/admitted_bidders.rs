@@ -71,7 +71,7 @@ pub async fn names(store: &dyn Store) -> Result<Vec<String>, BoxError> {
 /// Repeats in a restored store the removals that a later backup shows, and returns the names of those bidders.
 ///
 /// `later` is that backup's entry. A name that has been admitted again has another key there.
-pub async fn repeat_removals(store: &dyn Store, later: &[u8]) -> Result<Vec<String>, BoxError> {
+pub(crate) async fn repeat_removals(store: &dyn Store, later: &[u8]) -> Result<Vec<String>, BoxError> {
     let later: Admissions = serde_json::from_slice(later)?;
     let (admissions, _) = load(store).await?;
     let (kept, removed): (Admissions, Admissions) = admissions

@@ -25,6 +25,7 @@ mod components;
 pub mod config;
 pub mod doctor;
 mod drill;
+pub mod ended_access;
 mod exhausted_accounts;
 mod gateway;
 mod handle;

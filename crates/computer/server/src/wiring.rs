@@ -195,6 +195,7 @@ impl Core {
     ) -> Result<Controllers> {
         self.application.begin_startup();
         crate::gateway::check_stored_tokens(self).await?;
+        crate::ended_access::pending::apply_all(&*self.storage.store, &self.api.client).await?;
         let is_drill = transfers::backups::is_drill(&*self.storage.store).await?;
         if is_drill {
             crate::drill::block_clusters(&self.api.client, shards).await?;

@@ -3,7 +3,7 @@
 //! `admin backup FILE` downloads an archive from the running server. `admin restore` needs no server: it builds a state
 //! directory in a temporary subdirectory, and moves the content into place after the whole backup has been verified.
 
-mod bidders;
+mod ended_access;
 mod purpose;
 mod repository;
 pub(crate) mod secret;
@@ -18,7 +18,7 @@ use backup::Disk;
 use backup::archive::{Kind, Reader, RecordSource};
 use backup::repository::{BackupInfo, Delay, LATEST, MomentInfo, Repository, RestorePlan};
 use backup::server::{Omission, Report, Summary};
-use bidders::Origin;
+use ended_access::Origin;
 use secret::RecoveredKeys;
 use serde_json::json;
 use server_base::encryption;
@@ -373,7 +373,7 @@ async fn extract(
             transfers::backups::record_recovery_secret(&*store, &recovered.secret).await?;
         }
     }
-    let warnings = bidders::repeat_removals(&*store, origin).await?;
+    let warnings = ended_access::repeat_removals(&store, origin).await?;
     Ok((report, warnings))
 }
 

@@ -8,6 +8,7 @@ mod buckets;
 mod charges;
 pub(crate) mod continuous;
 mod deleted;
+mod ended_access;
 mod extended;
 mod in_place;
 mod interruptions;
