@@ -12,6 +12,7 @@ import { apps } from "../api/deploy";
 import { members } from "../api/members";
 import { accountName } from "../api/names";
 import { needsRole } from "../api/roles";
+import { linkPages } from "../apps/link-pages";
 import { Fragment, type View, h, redraw } from "../core/dom";
 import { formatDate } from "../core/format";
 import { Poller } from "../core/poller";
@@ -66,7 +67,7 @@ export function createShareLinksCard({ lifetime, name, cluster }: TabContext, se
     const form = { name: "", expiry: "In 7 days" as Expiry, page: subdomainUrl };
     let appUrls: string[] = [];
     async function suggestApps() {
-      appUrls = (await apps.listIn(name, lifetime)).apps.flatMap(({ url }) => url ?? []);
+      appUrls = linkPages((await apps.listIn(name, lifetime)).apps, settings.value?.access === "private");
       if (form.page === subdomainUrl) form.page = appUrls[0] ?? subdomainUrl;
       redraw();
     }
