@@ -34,13 +34,16 @@ impl<C: AccountDirectory + ?Sized> Gateway<C> {
 
     /// Forgets the grants for the clusters that neither exist nor can return.
     pub(crate) async fn forget_purged_clusters(&self, owner: &Account, membership: &mut Membership) -> Result<()> {
-        let clusters = self.clusters_of(owner).await?;
+        let mut clusters = self.clusters_of(owner).await?;
+        if !membership.grants.iter().any(|grant| grant.is_dormant(&clusters)) {
+            return Ok(());
+        }
         let mut kept_names = Vec::new();
-        if let Some(transfers) = &self.options.transfers
-            && membership.grants.iter().any(|grant| grant.is_dormant(&clusters))
-        {
+        if let Some(transfers) = &self.options.transfers {
             kept_names.extend(transfers.list_deleted(owner, None).await?.into_iter().map(|kept| kept.cluster));
         }
+        // A restore publishes a cluster and then purges its files, so both lists lack one that returned between them.
+        clusters.extend(self.clusters_of(owner).await?);
         let is_kept = |grant: &Grant| kept_names.iter().any(|name| grant.cluster_name() == Some(name.as_str()));
         membership.grants.retain(|grant| !grant.is_dormant(&clusters) || is_kept(grant));
         Ok(())

@@ -1,7 +1,7 @@
 //! Runs the periodic work of two replicas on one vault, and counts their reads.
 
 use super::credentials;
-use crate::members::{Grant, Membership};
+use crate::members::{Grant, GrantedCluster, Membership};
 use crate::service::Gateway;
 use crate::sessions::{SessionKind, Sessions, account_key};
 use crate::{Account, AccountDirectory, Limits, Options, Result, tokens};
@@ -15,6 +15,7 @@ use runtime::Shutdown;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use transport::owners::testing::Replicas;
 use vault::Vault;
@@ -28,6 +29,8 @@ const UNUSED_URL: &str = "https://gateway.test";
 pub(crate) struct FakeDirectory {
     root: Client,
     cached_dids: Vec<Did>,
+    /// The next list of clusters is empty, as it is just before a restore publishes them.
+    is_restoring: AtomicBool,
 }
 
 #[async_trait]
@@ -50,6 +53,9 @@ impl AccountDirectory for FakeDirectory {
     }
 
     fn workspace_client(&self, account: &Account) -> Client {
+        if self.is_restoring.swap(false, Ordering::Relaxed) {
+            return self.root.cluster("empty");
+        }
         self.root.cluster(account_key(&account.did))
     }
 
@@ -88,7 +94,8 @@ impl Fixture {
         let mut options = Options::new(url.clone(), ResolverOptions::new(url.clone(), HandleResolution::Service(url)));
         options.policy.anyone = true;
         options.owners = Some(self.replicas.replica(replica));
-        let directory = Arc::new(FakeDirectory { root: self.root.clone(), cached_dids });
+        let directory =
+            Arc::new(FakeDirectory { root: self.root.clone(), cached_dids, is_restoring: AtomicBool::new(false) });
         Arc::new(Gateway::new(directory, self.vault.clone(), options, Shutdown::new()).await.unwrap())
     }
 
@@ -226,6 +233,28 @@ async fn the_leader_deletes_the_entries_of_deleted_accounts() {
     assert_eq!(fixture.sessions.account_keys("").await.unwrap(), BTreeSet::from([account_key(&did(2))]));
     credentials::sweep(&leader, &mut signed_out).await.unwrap();
     assert_eq!(fixture.sessions.account_keys("").await.unwrap(), BTreeSet::new());
+}
+
+#[tokio::test]
+async fn a_cluster_that_returns_during_the_sweep_keeps_its_members() {
+    let fixture = Fixture::new();
+    fixture.add_account(&did(0), LEADER).await;
+    let workspace = fixture.root.cluster(account_key(&did(0)));
+    let returning: Cluster = workspace.create(&deploy::new_cluster("returning")).await.unwrap();
+    let mut purged = deploy::new_cluster("purged");
+    purged.metadata.uid = Some("purged".to_owned());
+    let mut membership = fixture.sessions.members(&account(&did(0))).await.unwrap().remove(0);
+    let grant = membership.grants.remove(0);
+    for cluster in [&returning, &purged] {
+        membership.grants.push(Grant { cluster: Some(GrantedCluster::of(cluster)), ..grant.clone() });
+    }
+    fixture.sessions.save_membership(&membership).await.unwrap();
+
+    let leader = fixture.gateway(LEADER, vec![did(0)]).await;
+    leader.control_plane.is_restoring.store(true, Ordering::Relaxed);
+    credentials::sweep(&leader, &mut BTreeSet::new()).await.unwrap();
+    let swept = fixture.sessions.members(&account(&did(0))).await.unwrap().remove(0);
+    assert_eq!(swept.grants, membership.grants[..1]);
 }
 
 #[test]
