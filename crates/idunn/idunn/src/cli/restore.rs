@@ -202,7 +202,7 @@ pub(super) fn rollback(ctx: &Context, options: &Change) -> Result<u8> {
     if has_rolled_back && let Some((_, left)) = before {
         let (_, current) = ctx.deployed_service(&options.target)?;
         print(&describe_dropped_variables(&left, &current))?;
-        print(&describe_kept_state(&left, &current)?)?;
+        print(&describe_kept_state(&left, &current))?;
     }
     Ok(exit_code)
 }
@@ -221,18 +221,26 @@ fn describe_dropped_variables(left: &BuiltRelease, current: &BuiltRelease) -> St
     )
 }
 
-fn describe_kept_state(left: &BuiltRelease, current: &BuiltRelease) -> Result<String> {
+fn describe_kept_state(left: &BuiltRelease, current: &BuiltRelease) -> String {
     let target = current.plan.target();
     let left_commit = left.commit.revision.as_str();
     let commit = current.commit.revision.as_str();
     let recipe = left.plan.recipe();
     let has_data = recipe.needs_write_lease() || recipe.has_external_database();
     if !has_data {
-        return Ok(String::new());
+        return String::new();
     }
-    let snapshots = Snapshots::of(current.plan.binding()).list()?;
+    let snapshots = match Snapshots::of(current.plan.binding()).list() {
+        Ok(snapshots) => snapshots,
+        // The rollback has succeeded, so the command must not fail.
+        Err(error) => {
+            return format!(
+                "note: the data stays as commit {left_commit:.10} left it, and its snapshots cannot be listed: {error}\n"
+            );
+        }
+    };
     let commits = snapshots.iter().map(|snapshot| (&snapshot.id, snapshot.commit.as_deref()));
-    let Some(warning) = rollback_warning(left_commit, commit, commits) else { return Ok(String::new()) };
+    let Some(warning) = rollback_warning(left_commit, commit, commits) else { return String::new() };
     let risk = if recipe.has_step_before_release() { ", including the migrations of its `before_release`" } else { "" };
     let mut text = format!("note: the data stays as commit {left_commit:.10} left it{risk}\n");
     match warning.snapshot {
@@ -244,5 +252,5 @@ fn describe_kept_state(left: &BuiltRelease, current: &BuiltRelease) -> Result<St
         }
         None => text += &format!("      there is no snapshot of the state that commit {commit:.10} last used\n"),
     }
-    Ok(text)
+    text
 }
