@@ -202,7 +202,7 @@ impl Repository {
     }
 
     /// Returns the IDs of the last backups and moments that descend from the state `id` of `server`.
-    pub async fn last_successors(&self, server: &str, id: &str) -> Result<Vec<String>> {
+    pub async fn last_successors(&self, server: &str, id: &str) -> Result<BTreeSet<String>> {
         let server = server.to_owned();
         let id = id.to_owned();
         self.run(move |session| plan::last_successors(session, &server, &id)).await

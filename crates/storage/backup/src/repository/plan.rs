@@ -247,21 +247,26 @@ pub(super) fn newest_listed(session: &Session) -> Result<RestorePlan> {
 }
 
 /// Returns the last backup and the last moment after the state `id` of `server`, of that server and of each one that
-/// has inherited that state. It inspects nothing.
-pub(super) fn last_successors(session: &Session, server: &str, id: &str) -> Result<Vec<String>> {
-    let Some(time) = exact_time_of(id) else { return Ok(Vec::new()) };
+/// has inherited that state. It inspects nothing. An unusable state is included if it is its server's last, so that the
+/// caller fails to read it, and can report that.
+pub(super) fn last_successors(session: &Session, server: &str, id: &str) -> Result<BTreeSet<String>> {
+    let Some(time) = exact_time_of(id) else { return Ok(BTreeSet::new()) };
     let mut states = states(session, &session.history()?)?;
-    states.retain(|state| state.problem().is_none() && state.id.as_str() > id);
+    states.retain(|state| state.id.as_str() > id);
     states.sort_by(|first, second| first.id.cmp(&second.id));
     let mut last = BTreeMap::new();
+    let mut last_usable = BTreeMap::new();
+    let lineages = session.lineages()?;
     for state in &states {
-        if let Some(writer) = &state.server {
-            last.insert((writer, state.is_moment()), &state.id);
+        let Some(writer) = &state.server else { continue };
+        last.insert(writer, &state.id);
+        if state.problem().is_none() {
+            last_usable.insert((writer, state.is_moment()), &state.id);
         }
     }
-    let lineages = session.lineages()?;
-    last.retain(|(writer, _), _| lineages.ancestry(writer).contains(server, time));
-    Ok(last.into_values().cloned().collect())
+    let usable = last_usable.into_iter().map(|((writer, _), id)| (writer, id));
+    let successors = usable.chain(last).filter(|(writer, _)| lineages.ancestry(writer).contains(server, time));
+    Ok(successors.map(|(_, id)| id.clone()).collect())
 }
 
 /// Returns the ID of the last moment that has no write after `time`.

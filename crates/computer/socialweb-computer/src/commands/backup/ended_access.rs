@@ -24,7 +24,7 @@ pub(super) async fn repeat_removals(store: &Arc<dyn Store>, origin: Option<Origi
         // The restore is complete, and must not be discarded for a problem with another state.
         let successors = repository.last_successors(server, id).await.unwrap_or_else(|error| {
             warnings.push(format!("cannot list the later backups, so access is as in this one: {error}"));
-            Vec::new()
+            BTreeSet::new()
         });
         let mut reported = BTreeSet::new();
         for later in successors {

@@ -121,3 +121,23 @@ async fn a_survey_uses_only_the_keys_of_its_handle() {
     let with_other_key = server.repository.clone().with_keys(vec![Key::new(&[2; 32])]);
     assert_error(with_other_key.plan_restore().await, "is encrypted with the key");
 }
+
+#[tokio::test]
+async fn the_successors_of_a_backup_include_a_last_one_that_cannot_be_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let server = Server::new(SERVER, root).await;
+    let mut backups = Vec::new();
+    for rows in [b"restored", b"readable", b"unusable"] {
+        server.write(0, rows).await;
+        backups.push(server.back_up().await.id);
+    }
+    fs::write(object_of(root, "backups", &backups[2]), "short").unwrap();
+    let repository = open(root, server.state.path(), &[1]);
+    let successors = repository.last_successors(SERVER, &backups[0]).await.unwrap();
+    assert_eq!(Vec::from_iter(successors), backups[1..]);
+    assert!(repository.read(&backups[2], |_| false).await.is_err());
+
+    let newest = server.back_up().await.id;
+    assert_eq!(repository.last_successors(SERVER, &backups[0]).await.unwrap(), BTreeSet::from([newest]));
+}
