@@ -36,7 +36,14 @@ impl AccountRegistries {
     async fn references(&self, registry: &Registry, without_host: NameFilter) -> Result<Vec<Reference>, BoxError> {
         let clusters = self.objects.account_clusters(registry.account()).await?;
         let scope = Scope::Account { id: registry.account(), clusters: &clusters };
-        let users = needed_images::find(&*self.store, &self.deleted, scope, without_host).await?;
+        let mut users = needed_images::find(&*self.store, &self.deleted, scope, without_host.clone()).await?;
+        // A cluster that was restored just before that search was neither listed nor deleted.
+        let mut added = self.objects.account_clusters(registry.account()).await?;
+        added.retain(|cluster| !clusters.contains(cluster));
+        if !added.is_empty() {
+            let scope = Scope::Account { id: registry.account(), clusters: &added };
+            users.extend(needed_images::find(&*self.store, &self.deleted, scope, without_host).await?);
+        }
         Ok(users.into_iter().filter_map(|(image, user)| Reference::parse(&image, user)).collect())
     }
 
