@@ -5,7 +5,7 @@ pub(crate) mod invitations;
 
 use super::{Call, datetime, omit_nulls};
 use crate::auth::{Caller, resolve_error};
-use crate::cluster::{ClusterName, check_not_draining, name_of};
+use crate::cluster::{ClusterName, check_not_draining, name_of, not_found};
 use crate::members::removal::{Disposal, Removal};
 use crate::members::report::Report;
 use crate::members::{Grant, GrantedCluster, LockedAccount, Membership};
@@ -58,6 +58,11 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
     let locked = LockedAccount::new(gateway, &caller.account).await?;
     // The caller may have been removed while this call waited.
     caller.revalidate().await?;
+    if let Some(name) = grant.cluster_name()
+        && grant.is_dormant(&locked.clusters)
+    {
+        return Err(not_found(name));
+    }
     let existing = locked.members().await?;
     let previous = existing.iter().find(|membership| membership.member == identity.did);
     if previous.is_none() && existing.len() >= MAX_MEMBERS {

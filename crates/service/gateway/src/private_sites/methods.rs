@@ -47,6 +47,8 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
     }
     isolation.apply(&caller.workspace(), &caller.client_of(&cluster), &cluster).await?;
     let updated = access::update(&caller.workspace(), &cluster, &change).await?;
+    // A restore of the deleted cluster would lack this change.
+    check_not_draining(&updated)?;
     Ok(json!(Summary::of(&updated)?))
 }
 
@@ -81,6 +83,8 @@ pub(crate) async fn revoke_credential(Call { caller, input }: Call) -> Result<Va
     if access::revoke_credentials(&caller.workspace(), &cluster, &has_id).await? == 0 {
         return Err(ErrorKind::NotFound.with("the cluster has no share link or header secret with this ID"));
     }
+    // A restore of the deleted cluster would return the credential.
+    check_not_draining(&named_cluster(&caller, &input).await?)?;
     Ok(json!({}))
 }
 
