@@ -160,7 +160,9 @@ impl Transfers {
         if self.has_room().await? {
             return Ok(true);
         }
-        let kept = self.kept.list(ALL).await?;
+        let mut kept = self.kept.list(ALL).await?;
+        let restoring = self.registry.staged_clusters().await?;
+        kept.retain(|cluster| !restoring.iter().any(|name| name == cluster.files.logical_cluster()));
         let with_size = |cluster: KeptCluster| {
             let bytes = reclaimable_bytes(&cluster);
             (cluster, bytes)
