@@ -53,6 +53,8 @@ impl gateway::Transfers for Transfers {
     }
 
     async fn list_deleted(&self, account: &Account, cluster: Option<&str>) -> Result<Vec<ClusterBackup>> {
+        // An empty list would mean that they were purged, and the gateway would forget their members.
+        self.inventory.require_mounted().await.map_err(|error| crate::api_error(error.into()))?;
         let workspace = self.account_id(account).await?;
         Ok(Transfers::list_deleted(self, Selection { workspace: Some(&workspace), name: cluster }).await?)
     }
@@ -65,7 +67,7 @@ impl gateway::Transfers for Transfers {
         Ok(Transfers::purge_deleted(self, &self.account_id(account).await?, cluster, backup).await?)
     }
 
-    async fn revoke_in_deleted(&self, account: &Account, author: Option<&str>, cluster: Option<&str>) -> Result<()> {
+    async fn revoke_in_deleted(&self, account: &Account, author: Option<&str>, cluster: Option<&str>) -> Result<bool> {
         Ok(Transfers::revoke_in_deleted(self, &self.account_id(account).await?, author, cluster).await?)
     }
 

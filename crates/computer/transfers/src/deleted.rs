@@ -280,13 +280,13 @@ impl Transfers {
     async fn write_deleted(&self, files: &DeletedFiles, record: Record, mut content: Content) -> Result<(), ApiError> {
         let volumes = record.volumes.clone();
         with_files(files, move |files| files.create(&volumes)).await?;
-        // An earlier revocation has changed the Cluster, and a later one finds the directory.
+        let key = self.kept.create_key(files).await?;
+        // An earlier revocation has changed the Cluster, and a later one finds the key.
         if let Some(current) = self.find_cluster(&record.workspace, &record.name).await?
             && current.metadata.uid == content.cluster.metadata.uid
         {
             content.cluster.metadata.annotations = current.metadata.annotations;
         }
-        let key = self.kept.create_key(files).await?;
         let files = files.clone();
         let write = move || {
             content.write(&files.content_path(), key).map_err(api_error)?;

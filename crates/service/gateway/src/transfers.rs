@@ -99,8 +99,9 @@ pub trait Transfers: Send + Sync + 'static {
     async fn purge_deleted(&self, account: &Account, cluster: &str, backup: Option<&str>) -> Result<Vec<String>>;
 
     /// Revokes the share links and header secrets of the account's deleted clusters: only those of `author`, and only in
-    /// the clusters with the name `cluster`, if these are set.
-    async fn revoke_in_deleted(&self, account: &Account, author: Option<&str>, cluster: Option<&str>) -> Result<()>;
+    /// the clusters with the name `cluster`, if these are set. Returns whether one of them is being restored, and may
+    /// still return with those credentials.
+    async fn revoke_in_deleted(&self, account: &Account, author: Option<&str>, cluster: Option<&str>) -> Result<bool>;
 
     /// Returns the last moment of the continuous backup that has one of the account's clusters and no write after `time`.
     async fn find_moment(&self, scope: BackupScope<'_>, cluster: &str, time: jiff::Timestamp) -> Result<ClusterBackup>;

@@ -96,7 +96,8 @@ impl DeletedClusters {
         ignore_not_found(fs::remove_dir_all(root(&self.state_dir).join(account))).map(drop)
     }
 
-    fn files(&self, owner: &str, id: String) -> DeletedFiles {
+    /// Returns the directory with this ID.
+    pub fn files(&self, owner: &str, id: String) -> DeletedFiles {
         DeletedFiles { state_dir: self.state_dir.clone(), owner: owner.to_owned(), id }
     }
 }

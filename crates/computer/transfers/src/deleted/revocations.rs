@@ -1,13 +1,13 @@
 //! Records which share links and header secrets of a deleted cluster were revoked after its deletion.
 
-use super::{KEY_PREFIX, KeptClusters, vault_error};
+use super::{KEY_PREFIX, KeptClusters, owner_of, vault_error};
 use crate::Transfers;
 use crate::restore::Selection;
 use api::access::Credential;
 use apimachinery::status::ApiError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use stored_files::deleted::DeletedFiles;
+use stored_files::deleted::{DeletedFiles, ID_PREFIX};
 use vault::Expected;
 
 /// Beyond this number of authors, the record revokes all credentials instead of growing.
@@ -46,6 +46,15 @@ impl KeptClusters {
         // A damaged record revokes everything, and blocks neither a restore nor a further revocation.
         Ok(serde_json::from_slice(stored.value.expose()).unwrap_or(Revocations { all: true, authors: BTreeSet::new() }))
     }
+
+    /// Lists the account's deleted clusters by their keys. Those exist also while a cluster is still being written, and
+    /// while the disk with the directories is not mounted.
+    async fn with_keys(&self, account: &str) -> Result<Vec<DeletedFiles>, ApiError> {
+        let paths = self.vault.list(KEY_PREFIX).await.map_err(vault_error)?;
+        let ids = paths.iter().filter_map(|path| path.strip_prefix(KEY_PREFIX)).filter(|id| id.starts_with(ID_PREFIX));
+        let directories = ids.map(|id| self.directories.files(account, id.to_owned()));
+        Ok(directories.filter(|files| owner_of(files.logical_cluster()) == account).collect())
+    }
 }
 
 impl Transfers {
@@ -55,9 +64,8 @@ impl Transfers {
         account: &str,
         author: Option<&str>,
         name: Option<&str>,
-    ) -> Result<(), ApiError> {
-        // The directories include those of the clusters that are still being written.
-        let mut directories = self.kept.directories_of(Some(account)).await?;
+    ) -> Result<bool, ApiError> {
+        let mut directories = self.kept.with_keys(account).await?;
         for kept in self.kept.list(Selection { workspace: Some(account), name: None }).await? {
             if name.is_some_and(|name| name != kept.record.name) {
                 directories.retain(|files| files.id != kept.files.id);
@@ -69,12 +77,8 @@ impl Transfers {
             let json = serde_json::to_vec(&revocations).map_err(ApiError::internal)?;
             self.kept.vault.put(&path(files), &json, Expected::Any).await.map_err(vault_error)?;
         }
-        // A restore may have read the earlier record. The proxy refuses a former member's credentials in any case.
-        let staged = self.staging.names();
-        let is_returning = |files: &DeletedFiles| staged.iter().any(|cluster| cluster == files.logical_cluster());
-        if author.is_none() && directories.iter().any(is_returning) {
-            return Err(ApiError::new(409, "Conflict", "a deleted cluster is being restored; try again"));
-        }
-        Ok(())
+        // A restore on any replica stages its cluster before it reads the record.
+        let staged = self.registry.staged_clusters().await?;
+        Ok(directories.iter().any(|files| staged.iter().any(|cluster| cluster == files.logical_cluster())))
     }
 }

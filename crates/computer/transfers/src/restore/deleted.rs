@@ -158,17 +158,6 @@ impl Transfers {
         let base_uid = objects.base_uid();
         let mut cluster = self.registry.returning_cluster(&destination.workspace, &deleted, spec, base_uid).await?;
         cluster.set_content(objects);
-        let mut taken_hosts = TakenHosts::default();
-        if deleted.granted_hosts().chain(deleted.verified_hosts()).next().is_some() {
-            taken_hosts = self.taken_hosts(account_of(name)).await?;
-        }
-        let annotations = returning_annotations(&deleted, &taken_hosts, &self.kept.revocations(&kept.files).await?);
-        cluster.add_metadata(deleted.metadata.labels.clone().unwrap_or_default(), annotations);
-        destination.configure(&mut cluster, Protections::of_returning(&deleted));
-        if let Some(mode) = destination.options.access {
-            cluster.set_access_mode(mode);
-        }
-        super::keep_deploy_annotations(&mut cluster, &deleted);
         secrets::require_available(&self.vaults, name).await?;
         match cluster.claim_name().await {
             Ok(()) => {}
@@ -177,6 +166,21 @@ impl Transfers {
             Err(error) => return self.discard_on_error(name, Err(error)).await,
         }
         let fill = async {
+            let mut taken_hosts = TakenHosts::default();
+            if deleted.granted_hosts().chain(deleted.verified_hosts()).next().is_some() {
+                taken_hosts = self.taken_hosts(account_of(name)).await?;
+            }
+            // A later revocation sees that the cluster is staged.
+            let revocations = self.kept.revocations(&kept.files).await?;
+            // A purge deletes the key before the revocations, so they are complete if it still exists.
+            self.kept.key(&kept.files).await?;
+            let annotations = returning_annotations(&deleted, &taken_hosts, &revocations);
+            cluster.add_metadata(deleted.metadata.labels.clone().unwrap_or_default(), annotations);
+            destination.configure(&mut cluster, Protections::of_returning(&deleted));
+            if let Some(mode) = destination.options.access {
+                cluster.set_access_mode(mode);
+            }
+            super::keep_deploy_annotations(&mut cluster, &deleted);
             let cluster = self.stage_with_vault(cluster, vault).await?;
             kept.files.return_volumes(&kept.record).map_err(|error| api_error(error.into()))?;
             // The account has been charged for these volumes since the deletion.

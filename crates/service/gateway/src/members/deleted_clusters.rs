@@ -5,9 +5,9 @@
 
 use super::removal::{Disposal, Removal};
 use super::report::Report;
-use super::{Grant, LockedAccount, Membership};
+use super::{FIRST_CREATED_AT_ANNOTATION, Grant, LockedAccount, Membership};
 use crate::service::Gateway;
-use crate::{Account, AccountDirectory, Result};
+use crate::{Account, AccountDirectory, ErrorKind, Result};
 use api::Cluster;
 use api::account::MemberRole;
 use atproto::Did;
@@ -48,20 +48,31 @@ impl<C: AccountDirectory + ?Sized> Gateway<C> {
         membership.grants.retain(|grant| !grant.is_dormant(&clusters) || is_kept(grant));
         Ok(())
     }
-
-    /// Keeps the share links and header secrets of `author`, or all of them, from returning with a deleted cluster.
-    pub(crate) async fn revoke_in_deleted_clusters(
-        &self,
-        account: &Account,
-        author: Option<&Did>,
-        scope: Option<&str>,
-    ) -> Result<()> {
-        let Some(transfers) = &self.options.transfers else { return Ok(()) };
-        transfers.revoke_in_deleted(account, author.map(Did::as_str), scope).await
-    }
 }
 
 impl LockedAccount<'_> {
+    /// Keeps the share links and header secrets of `author`, or all of them, from returning with a deleted cluster.
+    /// Fails if a restore that was running meanwhile may have missed that.
+    pub(crate) async fn revoke_in_deleted_clusters(&self, author: Option<&Did>, scope: Option<&str>) -> Result<()> {
+        let is_restoring = self.record_revocation(author, scope).await?;
+        let is_new = |cluster: &Cluster| self.clusters.iter().all(|known| known.metadata.uid != cluster.metadata.uid);
+        let has_returned = |cluster: &Cluster| {
+            let annotations = cluster.metadata.annotations.as_ref();
+            annotations.is_some_and(|annotations| annotations.contains_key(FIRST_CREATED_AT_ANNOTATION))
+        };
+        let clusters = self.gateway.clusters_of(self.account).await?;
+        if is_restoring || clusters.iter().any(|cluster| is_new(cluster) && has_returned(cluster)) {
+            return Err(ErrorKind::Conflict.with("a deleted cluster is being restored; try again"));
+        }
+        Ok(())
+    }
+
+    /// Returns whether one of the deleted clusters is being restored.
+    async fn record_revocation(&self, author: Option<&Did>, scope: Option<&str>) -> Result<bool> {
+        let Some(transfers) = &self.gateway.options.transfers else { return Ok(false) };
+        transfers.revoke_in_deleted(self.account, author.map(Did::as_str), scope).await
+    }
+
     /// Whether `member` has a grant for a deleted cluster with this name.
     pub(crate) async fn has_dormant_grant(&self, member: &Did, scope: Option<&str>) -> Result<bool> {
         let stored = self.gateway.sessions.membership(&self.account.did, member).await?;
@@ -105,7 +116,12 @@ impl LockedAccount<'_> {
         // Each further element has lost a grant, so the loop ends.
         let mut authors = vec![removal.membership.member.clone()];
         while let Some(author) = authors.pop() {
-            self.gateway.revoke_in_deleted_clusters(self.account, Some(&author), scope).await?;
+            if removal.previous.is_some() {
+                // A restore must not delay a removal, and the proxy refuses the credentials of a former administrator.
+                self.record_revocation(Some(&author), scope).await?;
+            } else {
+                self.revoke_in_deleted_clusters(Some(&author), scope).await?;
+            }
             let ends = |holder: &Did, grant: &Grant| {
                 let is_removable = disposal == Disposal::RevokeWithMembers && !grant.has_earlier_author;
                 let is_own_grant = *holder == author && removal.was_account_admin();

@@ -51,8 +51,7 @@ pub(crate) async fn revoke_all(Call { caller, .. }: Call) -> Result<Value> {
 async fn revoke_in_own_account(caller: &Caller, report: &mut Report) -> Result<()> {
     let Caller { gateway, account, .. } = caller;
     let locked = LockedAccount::new(gateway, account).await?;
-    // A cluster that is restored meanwhile is in the list that follows.
-    gateway.revoke_in_deleted_clusters(account, None, None).await?;
+    locked.revoke_in_deleted_clusters(None, None).await?;
     locked.remove_dormant_grants(None, |_: &Did, _: &Grant| true, report).await?;
     let clusters = gateway.control_plane.all_clusters(account).await?;
     for credential in locked.credentials(&clusters, report).await? {
@@ -70,7 +69,7 @@ async fn revoke_in_own_account(caller: &Caller, report: &mut Report) -> Result<(
         locked.save(&Membership { grants: Vec::new(), ..membership }).await?;
     }
     // A cluster that was being deleted may have been kept with the links that it had before this call.
-    gateway.revoke_in_deleted_clusters(account, None, None).await
+    locked.revoke_in_deleted_clusters(None, None).await
 }
 
 /// The keys are in the user's repository, whose outage must not block the sign-out.

@@ -80,6 +80,6 @@ fn server_url(kubectl: &Kubectl) -> Result<String> {
     kubectl.output(&["config", "view", "-o=jsonpath={.clusters[0].cluster.server}"])
 }
 
-fn server_log(env: &e2e::TestEnv) -> Result<String> {
+pub(crate) fn server_log(env: &e2e::TestEnv) -> Result<String> {
     Ok(std::fs::read_to_string(env.directory().join("serve.log"))?)
 }

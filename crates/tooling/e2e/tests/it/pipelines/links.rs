@@ -86,3 +86,51 @@ fn a_deleted_cluster_returns_with_the_members_and_secrets_that_were_not_revoked(
     assert_eq!(names(&access["credentials"]), [""; 0]);
     fixture.gateway.env.teardown()
 }
+
+mod long {
+    use super::*;
+    use crate::gateway::server_log;
+    use std::fs;
+
+    #[test]
+    fn an_unmounted_disk_changes_nothing_in_the_access_with_which_a_cluster_returns() -> Result<()> {
+        let flags = [LISTEN_FLAG, "--allow-account=third.test", "--tombstone-sweep-interval=1s"];
+        let fixture = Fixture::with_mode(Mode::ChildProcess, &flags)?;
+        let Fixture { cli, gateway, .. } = &fixture;
+        let owner = fixture.user("first.test")?.tokens();
+        let staying = member_session(&fixture, "second.test")?;
+        let leaving = member_session(&fixture, "third.test")?;
+        for name in ["blog", "shop"] {
+            cli.output(&format!("cluster create {name} --access private"))?;
+            let kubectl = cli.kubectl(name, name)?;
+            kubectl.apply(&claim("data", "16Mi").to_string())?;
+            kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+        }
+        cli.output("member add second.test --role admin --cluster shop")?;
+        cli.output("member add third.test --role admin --cluster shop")?;
+        create_secret(gateway, &staying, "staying")?;
+        create_secret(gateway, &leaving, "leaving")?;
+        cli.output("cluster delete shop")?;
+
+        let mount_point = gateway.env.directory().join("state/clusters");
+        let disk = gateway.env.directory().join("disk");
+        fs::rename(&mount_point, &disk)?;
+        fs::create_dir(&mount_point)?;
+        until("a sweep", WAIT_TIMEOUT, || {
+            let log = server_log(&gateway.env)?;
+            Ok(log.lines().any(|line| line.contains("the sweep skips") && line.contains("is not mounted")))
+        })?;
+        cli.output("member remove third.test")?;
+        // This deletion waits for the disk.
+        gateway.call(&owner, "deleteCluster", &json!({"name": "blog"}))?;
+        let change = json!({"cluster": "blog", "exemptPaths": []});
+        assert_eq!(gateway.outcome(&owner, "updateClusterAccess", &change)?, "409 ClusterDraining");
+
+        fs::rename(&disk, &mount_point)?;
+        cli.output("cluster restore shop")?;
+        gateway.call(&staying, "getCluster", &json!({"name": "shop"}))?;
+        let access = gateway.call(&owner, "getClusterAccess", &json!({"cluster": "shop"}))?;
+        assert_eq!(names(&access["credentials"]), ["staying"]);
+        fixture.gateway.env.teardown()
+    }
+}
