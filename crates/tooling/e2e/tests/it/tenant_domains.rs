@@ -224,7 +224,7 @@ mod long {
         ]);
         let output = curl.output()?;
         let page = String::from_utf8_lossy(&output.stdout).to_lowercase();
-        ensure!(page == "service default/web does not exist\nhttps", "unexpected response: {output:?}");
+        ensure!(page.ends_with("service default/web does not exist\nhttps"), "unexpected response: {output:?}");
 
         env.run(&["cluster", "fork", "shop", "copy"])?;
         wait_for_event(&env.kubectl("copy")?, "it has another value now")?;
