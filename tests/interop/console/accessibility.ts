@@ -50,7 +50,7 @@ async function keepFocusDuringUpdates(page: Page) {
   await heading(page, "Delete Pod default/worker?").waitFor();
   await tabTo(button(page, "Delete"));
   // Delay the response, so that the row with the opening button is removed before the dialog closes.
-  await page.route("**/*.deleteObject", async (route) => {
+  await page.route(/[.]deleteObject/, async (route) => {
     const response = await route.fetch();
     await page.locator('[aria-label="Delete Pod worker"]').waitFor({ state: "detached" });
     await route.fulfill({ response });

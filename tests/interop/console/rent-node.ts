@@ -36,7 +36,7 @@ async function withdrawAndVouch(page: Page) {
 await runAsUser(
   async (page) => {
     // Signing in has just renewed the tokens, so their loss is simulated.
-    await page.route("**/*.getSession", async (route) => {
+    await page.route(/[.]getSession/, async (route) => {
       const session = (await (await route.fetch()).json()) as { market: object };
       await route.fulfill({ json: { ...session, market: { defaultProvider: "local", signInRequired: true } } });
     });

@@ -57,7 +57,7 @@ await runScenario(
     let hasLoadedXterm = false;
     page.on("request", (request) => (hasLoadedXterm ||= request.url().includes("xterm")));
     // The form has no fields for secrets, or for the time that an emulated VM needs to boot.
-    await page.route("**/computer.socialweb.vm.requestVm", (route) => {
+    await page.route(/[.]requestVm/, (route) => {
       const { request } = route.request().postDataJSON() as { request: object };
       return route.continue({ postData: { request: { ...request, readyTimeoutSeconds }, secrets: [secret] } });
     });
